@@ -46,7 +46,7 @@ x-order: &order
     - -c
     - |
       [ -e restoring ] || exec bazaar-order-raft
-      echo "error: cannot start, because a restore is not finished; see 'Restore a backup' in docs/guides/backup.md" >&2
+      echo "error: cannot start because a restore is not finished; see 'Restore a backup' in docs/guides/backup.md" >&2
       exit 1
   healthcheck:
     test: [CMD, bazaar, ready, "http://127.0.0.1:16006"]

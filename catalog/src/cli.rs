@@ -28,7 +28,7 @@ struct Args {
     #[arg(long, env = "BAZAAR_CATALOG_DATA", default_value = "data/catalog", value_name = "DIR")]
     data: PathBuf,
     /// Listen address, instead of catalog.service in the configuration.
-    #[arg(long, env = "BAZAAR_CATALOG_SERVICE", value_name = "ADDR")]
+    #[arg(long, env = "BAZAAR_CATALOG_SERVICE", value_name = "ADDRESS")]
     service: Option<Address>,
     /// File with the stocks to list at the first start, instead of catalog.stocks in the configuration.
     #[arg(long, env = "BAZAAR_CATALOG_STOCKS", value_name = "FILE")]

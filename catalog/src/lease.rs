@@ -49,7 +49,7 @@ async fn tick(catalog: &Catalog) -> Infallible {
             Serving::Behind | Serving::Awaits(_) => {
                 tracing::info!("lookups are unavailable until the catalog has caught up with the leader")
             }
-            Serving::NoLease => tracing::warn!("lookups are unavailable: no order leader grants a lease"),
+            Serving::NoLease => tracing::warn!("lookups are unavailable: no lease from an order leader"),
         }
         before = serving;
     }

@@ -22,7 +22,7 @@ def event(kinds, required, absent):
 
 
 of_holds = [kind for kind in schemas["EventType"]["enum"] if kind.startswith("hold_")]
-assert set(schemas["EventType"]["enum"]) == {"order", "stock_changed", *of_holds}, "a new type of event needs a schema"
+assert set(schemas["EventType"]["enum"]) == {"order", "stock_changed", *of_holds}, "a new event type needs a schema"
 events = {
     "OrderEvent": event(["order"], ["order"], ["stock", "expires"]),
     "HoldEvent": event(of_holds, ["basket", "expires"], ["order", "stock"]),

@@ -63,7 +63,7 @@ spec:
             - -c
             - |
               [ -n "$RESTORING" ] || exec bazaar-order-raft
-              echo "error: cannot start, because a restore is not finished; see 'Restore a backup' in docs/guides/backup.md" >&2
+              echo "error: cannot start because a restore is not finished; see 'Restore a backup' in docs/guides/backup.md" >&2
               exit 1
           envFrom: [configMapRef: { name: environment }]
           env:

@@ -193,7 +193,7 @@ groups:
         labels: { severity: warn }
         annotations:
           summary: "{{ $labels.instance }} has a warning about: {{ $labels.topic }}"
-          description: A disk, certificate, token or limit is running out, a clock is wrong, a file did not load, machines have different files, or a backup is overdue. `bazaar status` has the details.
+          description: A disk, certificate, token or limit is running out, a clock is wrong, a file failed to load, machines have different files, or a backup is overdue. `bazaar status` has the details.
           runbook_url: docs/guides/operations.md#resource-exhaustion-and-expiry
       - alert: CertificateExpires
         expr: min by (instance) (bazaar_tls_certificate_not_after_seconds) - time() < 3 * 86400

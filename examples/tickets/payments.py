@@ -118,7 +118,7 @@ def notify(receiver: Callable[[Payment], object]) -> None:
         try:
             receiver(payment)
         except Exception as error:
-            logging.warning("the notice of %s must wait: %r", id, error)
+            logging.warning("webhook for %s failed, will retry: %r", id, error)
             later = "UPDATE payments SET notice_due = ? + notice_pause, notice_pause = 2 * notice_pause"
             run_sql(file, f"{later} WHERE id = ?", time.time(), id)
         else:

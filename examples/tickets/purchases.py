@@ -58,7 +58,7 @@ class Purchases:
         # payments, and the refund of a duplicate must not take the tickets of another one.
         if payment.status == "refunded" and payments.claim(payment, valid=False):
             if self._has_bought(payment) and not self._return_tickets(payment):
-                logging.warning("payment %s is refunded, but its tickets were sold on; settle it by hand", payment.id)
+                logging.warning("payment %s was refunded, but its tickets were resold; settle it by hand", payment.id)
 
     def ask_for_refund(self, purchase: Purchase) -> None:
         """Saves the request first, so that the worker finishes it after a crash, even if the customer has left."""
@@ -84,7 +84,7 @@ class Purchases:
                 # A cluster that was restored from a backup lacks the later baskets. The customer can still buy.
                 if error.kind != "basket_not_found":
                     raise
-                logging.warning("the basket of payment %s is lost; settle the payment by hand", id)
+                logging.warning("basket for payment %s is missing; settle the payment by hand", id)
         return purchases
 
     def _has_bought(self, payment: Payment) -> bool:
@@ -102,13 +102,13 @@ class Purchases:
         try:
             are_back = self._return_tickets(payment)
             if are_back:
-                logging.warning("the tickets of payment %s are returned; refunding it", payment.id)
+                logging.warning("tickets for payment %s were returned; refunding it", payment.id)
                 payments.refund(payment)
             outcome = "done" if are_back else "refused"
             run_sql(self.file, "UPDATE purchases SET refund = ? WHERE attempt = ?", outcome, attempt)
         except Exception as error:
             # Never guess an outcome. The request stays, and the worker tries again.
-            logging.warning("the refund of %s must wait: %r", payment.id, error)
+            logging.warning("refund of %s failed, will retry: %r", payment.id, error)
 
     def _return_tickets(self, payment: Payment) -> bool:
         """Returns whether the customer no longer has any ticket of this purchase, and has sold none."""

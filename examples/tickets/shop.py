@@ -97,7 +97,7 @@ def keep_working(purchases: Purchases) -> None:
         try:
             purchases.work()
         except Exception:
-            logging.exception("the worker has failed; trying again")
+            logging.exception("worker failed; retrying")
         time.sleep(1)
 
 

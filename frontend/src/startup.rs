@@ -105,7 +105,7 @@ pub async fn run(
         None => None,
     };
     let lookups = Arc::new(Lookups::new(config.frontend.cache_size, clock, catalog.clone(), log));
-    let public_address = listeners.public.local_addr().context("cannot read the address of the public listener")?;
+    let public_address = listeners.public.local_addr().context("cannot get the public listener's address")?;
     let replicas = Replicas::new(&config, tls.connector(), None, Some(public_address));
     let (gateway, mut gateway_task) = Gateway::start(&config, Arc::clone(&replicas), clock);
     let streams =

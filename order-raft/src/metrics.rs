@@ -44,7 +44,7 @@ metric_table! {
         REFUSED_LEASES: counter_named "bazaar_order_refused_leases_total"
             "Lease requests refused because the catalog delayed trades.";
         RELEASE_SECONDS: histogram_named "bazaar_order_release_seconds" "Time from applying a log entry until its responses are sent.";
-        DIVERGENCES: counter_named "bazaar_order_divergences_total" "Batches that did not fit the catalog's copy, so that it asked for the inventory.";
+        DIVERGENCES: counter_named "bazaar_order_divergences_total" "Full resyncs that the catalog requested because a batch did not match its copy.";
         LOG_APPEND_SECONDS: histogram_named "bazaar_log_append_seconds"
             "Time to write log entries to memory and to the write-ahead log's buffer.";
         LOG_FSYNC_SECONDS: histogram_named "bazaar_log_fsync_seconds" "Log fsync latency.";

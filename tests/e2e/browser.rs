@@ -38,7 +38,7 @@ impl Browser {
     pub(crate) async fn open(directory: &Path) -> Result<Self> {
         let browser = program("chromium").context("chromium not found (Debian: chromium)")?;
         let driver_path = program("chromedriver").context("chromedriver not found (Debian: chromium-driver)")?;
-        // With --port=0, chromedriver does not tell its port if loopback has no IPv6 address, as in many containers.
+        // With --port=0, chromedriver does not report its port if loopback has no IPv6 address, as in many containers.
         let ports = Ports::take()?;
         let port = ports.get(0);
         let log = directory.join("chromedriver.log");
@@ -71,7 +71,7 @@ impl Browser {
         Err(error.context(format!("the page contains:\n{}", shown.as_str().unwrap_or_default())))
     }
 
-    /// Waits until an element shows a text. All white space counts as one space.
+    /// Waits until an element shows this text, with whitespace collapsed.
     pub(crate) async fn wait_for_text(&self, css: &str, text: &str) -> Result<()> {
         // An SVG element has no `innerText`.
         let content = format!("((it) => it.innerText ?? it.ariaLabel)(document.querySelector({css:?}))");
@@ -85,7 +85,7 @@ impl Browser {
         Ok(self.page.find(Locator::Css(css)).await?)
     }
 
-    /// Selects the text of an input with Control and A, and types over it.
+    /// Selects an input's text with Ctrl+A and types over it.
     pub(crate) async fn replace_text(&self, css: &str, text: &str) -> Result<()> {
         self.send_keys(css, &format!("\u{e009}a\u{e000}{text}")).await
     }
@@ -99,7 +99,7 @@ impl Browser {
         Ok(self.wait_visible(css).await?.click().await?)
     }
 
-    /// Sets the width of the window and the colour scheme of the page (`light` or `dark`).
+    /// Sets the window width and the colour scheme (`light` or `dark`).
     pub(crate) async fn set_appearance(&self, width: u64, scheme: &str) -> Result<()> {
         self.resize(width, WINDOW_HEIGHT).await?;
         let features = json!([
@@ -124,13 +124,12 @@ impl Browser {
         self.resize(width, WINDOW_HEIGHT).await
     }
 
-    /// Saves a PNG of what the window shows.
+    /// Saves a PNG of the viewport.
     pub(crate) async fn screenshot_of_window(&self, file: &Path) -> Result<()> {
         fs::write(file, self.page.screenshot().await?).with_context(|| format!("cannot write {}", file.display()))
     }
 
-    /// Errors in the browser's console, such as exceptions and violations of the content security policy, but not failed
-    /// requests.
+    /// Browser console errors, such as exceptions and CSP violations, excluding failed requests.
     pub(crate) async fn console_errors(&self) -> Result<Vec<String>> {
         let log = self.command("se/log", json!({ "type": "browser" })).await?;
         let log = log.as_array().context("the browser returned no log")?;
@@ -161,7 +160,7 @@ impl Drop for Browser {
     }
 }
 
-/// Ids of the processes that have this path in an argument.
+/// PIDs of processes with this path in an argument.
 fn processes_with(path: &Path) -> Vec<u32> {
     let wanted = path.to_string_lossy();
     let names = |argument: &[u8]| String::from_utf8_lossy(argument).ends_with(&*wanted);
@@ -185,7 +184,7 @@ fn capabilities(browser: &Path, profile: &Path) -> Map<String, Value> {
     let mut wanted = Map::new();
     wanted.insert("goog:chromeOptions".into(), json!({ "binary": browser, "args": arguments }));
     wanted.insert("goog:loggingPrefs".into(), json!({ "browser": "ALL" }));
-    // The browser does not know the CA of a test cluster.
+    // The browser does not trust the test cluster's CA.
     wanted.insert("acceptInsecureCerts".into(), true.into());
     wanted
 }

@@ -5,11 +5,11 @@ use bazaar_harness::chaos::{Chaos, Fault, prepare_cluster};
 use rand::{SeedableRng, rngs::StdRng, seq::SliceRandom};
 
 const FRONTENDS: u16 = 2;
-/// The kinds of faults are divided among the runs.
+/// The fault kinds are split across the runs.
 const RUNS: usize = 3;
-/// Seed that divides the faults.
+/// Seed for that split.
 const DIVISION_SEED: u64 = 1;
-/// Faults of any kind that follow, so that kinds of different runs also meet in one cluster.
+/// Additional faults of any kind, so that kinds from different runs also occur in one cluster.
 const MIXED_FAULTS: u64 = 4;
 
 async fn run_chaos(run: u64) -> Result<()> {
@@ -31,8 +31,8 @@ async fn inject_faults(chaos: &mut Chaos, run: u64) -> Result<()> {
     chaos.finish().await
 }
 
-// Clients need their own thread, since commands that cut links and start processes block. It is only one, because with
-// several, hyper can lose a request on a connection that the server is closing.
+// Clients need their own thread, because cutting links and starting processes blocks. Use only one: with several, hyper
+// can lose a request on a connection that the server is closing.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 #[cfg_attr(
     not(all(feature = "root", target_os = "linux", target_env = "gnu")),

@@ -47,10 +47,10 @@ async fn a_replica_that_missed_purged_entries_gets_a_snapshot() -> Result<()> {
     let mut cluster = Cluster::start_with("raft.snapshot_every_entries = 100\nraft.log_kept_entries = 20").await?;
     let absent = cluster.follower().await?;
     cluster.kill(Name::Replica(absent));
-    // Nobody has traded yet, so the log of the absent replica ends long before this index.
+    // There are no trades yet, so the absent replica's log ends well before this index.
     let missed = 50;
     let clients = Workload::start(&cluster).await?;
-    // Both of the others, so that only a snapshot can help, whichever of them leads.
+    // On both other replicas, so that catch-up needs a snapshot whichever one leads.
     for id in REPLICAS.into_iter().filter(|id| *id != absent) {
         wait_until(format!("replica {id} purges its log"), || async {
             (cluster.raft(id).await.ok()?.log.purged?.index > missed).then_some(())
@@ -59,7 +59,7 @@ async fn a_replica_that_missed_purged_entries_gets_a_snapshot() -> Result<()> {
     }
     let records = clients.stop().await?;
     cluster.restart(Name::Replica(absent)).await?;
-    // To have a snapshot proves nothing, because a replica that catches up by log makes its own.
+    // Having a snapshot proves nothing, because a replica that catches up from the log takes its own.
     let is_installation =
         |event: &EventDetails| matches!(event, EventDetails::SnapshotInstalled { index, .. } if *index > missed);
     wait_until("the replica has installed a snapshot from the leader", || async {

@@ -81,7 +81,7 @@ fn kubernetes_addresses_are_services_that_outlast_their_pods() -> Result<()> {
 fn kubernetes_lets_others_in_only_with_tls_and_tokens_which_are_the_default() -> Result<()> {
     ensure!(read("deploy/kubernetes/kustomization.yaml")?.contains("\ncomponents: [secure]\n"));
     let policies = read("deploy/kubernetes/network.yaml")?;
-    // A rule without 'from' lets everybody in.
+    // A rule without 'from' allows all sources.
     for opening in ["namespaceSelector", "ipBlock", "- ports:"] {
         ensure!(!policies.contains(opening), "move the rule with '{opening}' to secure/network.yaml");
     }

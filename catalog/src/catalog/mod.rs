@@ -249,8 +249,8 @@ impl Catalog {
             let store = catalog.store.lock().await;
             let store = store.as_ref().ok_or_else(stopping)?;
             let warning = format!(
-                "its copy at log index {} did not match the order log, and was replaced; if the replicas were set back \
-                 to old disks, the later orders are lost; follow \"Disk snapshots\" in the backup guide",
+                "its copy at log index {} did not match the order log, and was replaced; if the replicas were rolled \
+                 back to old disks, the later orders are lost; follow \"Disk snapshots\" in the backup guide",
                 catalog.read().applied()
             );
             warnings::set(Topic::Cluster, "copy", Some(warning));
@@ -306,7 +306,7 @@ impl Catalog {
                     index = applied,
                     ?own,
                     ?change,
-                    "a published change does not fit the catalog's copy; asking the leader for the inventory"
+                    "a published change does not apply to the catalog's copy; requesting the inventory from the leader"
                 );
                 return Ok((PublishReply { needs_inventory: true, ..self.reply() }, Duration::ZERO));
             }
@@ -481,7 +481,7 @@ mod tests {
             )
         };
         let last = PUBLISHES_MAX as u64 + 1;
-        // This runtime has one thread, so all requests arrive before the first change begins.
+        // This runtime is single-threaded, so all requests arrive before the first change starts.
         let mut results = futures::future::join_all((1..=last).map(publish)).await;
         let refusal = results.pop().unwrap().unwrap_err();
         assert_eq!(refusal.kind, ErrorKind::Overloaded);
@@ -502,7 +502,7 @@ mod tests {
         let (fatal, _failure) = mpsc::channel(1);
         let catalog =
             Arc::new(Catalog::new(mirror, clock, LeaseConfig::default(), Arc::new(FullDisk), shutdown, fatal));
-        // Many times, because `select!` chooses at random unless it is biased.
+        // Repeated, because `select!` picks a random branch unless it is biased.
         for _ in 0..50 {
             let batch = PublishBatch { previous: 0, through: 1, changes: Vec::new() };
             assert_eq!(catalog.publish("c1".into(), batch, Duration::ZERO).await.unwrap_err(), stopping());

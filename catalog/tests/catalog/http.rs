@@ -97,7 +97,7 @@ async fn invalid_requests_get_an_error() {
     }
     assert_eq!(body(catalog.get("/stocks?after=&prefix=%23").await).await, json!({"data": [], "next_after": null}));
     expect_error(catalog.get("/nothing").await, 404, "not_found", "path not found").await;
-    // The route for frontends has no description against which its responses could be checked.
+    // The frontend route has no API description to validate its responses against.
     let caller = Caller::new();
     let url = format!("{}/link", catalog.url);
     expect_error(caller.http().get(&url).send().await.unwrap(), 400, "invalid_request", "expected an upgrade").await;
@@ -114,7 +114,7 @@ async fn invalid_requests_get_an_error() {
 
 #[tokio::test]
 async fn a_trade_is_exposed_only_after_the_frontend_has_acknowledged() {
-    // The end of the frontend's lease exposes the trade too. This lease survives any stall that its link survives.
+    // Lease expiry would also expose the trade. This lease survives any stall that the frontend's link survives.
     let cluster = Cluster::with_leases(3_000, LASTING_LEASE_MS).await;
     let directory = tempfile::tempdir().unwrap();
     let catalog = cluster.catalog(directory.path()).await;
@@ -280,7 +280,7 @@ async fn listing_changes_go_through_the_order_log() {
         (r#"{"name":"New","action":"set","version":4}"#, "the action 'set' needs"),
         (r#"{"name":"New","action":"set","max_per_account":0}"#, "must be from 1"),
     ];
-    // These have a key, or cannot be read to find out.
+    // These either have a key or cannot be parsed to find out.
     let maybe_retries = [
         (r#"{"name":"New","action":"reprice","key":"k"}"#, "the action 'reprice' needs"),
         (r#"{"name":"New","action":"restock","quantity":-1}"#, "expected a whole number, got -1"),
@@ -297,7 +297,7 @@ async fn listing_changes_go_through_the_order_log() {
     catalog.stop().await;
 }
 
-/// An operator who is told `not_applied` sends the change again with a new key, and would restock twice.
+/// On `not_applied`, an operator resends the change with a new key, which would restock twice.
 #[tokio::test]
 async fn a_refused_change_has_an_unknown_outcome_if_any_earlier_attempt_may_have_been_applied() {
     let cluster = Cluster::start().await;
@@ -386,7 +386,7 @@ async fn a_change_has_an_unknown_outcome_after_a_closed_link_a_failure_of_the_le
         assert_eq!(error["outcome"], "unknown", "{error}");
     }
 
-    // These are more responses than the catalog can use up before its deadline.
+    // More responses than the catalog can consume before its deadline.
     let lost = ApiError::new(ErrorKind::OutcomeUnknown, "lost").with_outcome(CommitStatus::Unknown);
     leader.answers.lock().extend(vec![Err(lost); 1_000]);
     let stop = async {
@@ -420,13 +420,13 @@ async fn with_tls_only_frontends_get_a_link_and_only_operators_change_stocks() {
         let caller = Tls::load(cluster.config.tls.as_ref(), process).unwrap().caller();
         let link = caller.http().get(format!("{url}/link"));
         let change = caller.http().post(format!("{url}/admin/stocks")).json(&json!({}));
-        // The handlers refuse too: the fake leader has no TLS, and the change is empty.
+        // The handlers also reject these: the fake leader has no TLS, and the change is empty.
         for (request, permitted, status) in [(link, Frontend, 503), (change, Operator, 400)] {
             let response = request.send().await.unwrap();
             if process == permitted {
                 assert_eq!(response.status(), status, "{process}");
             } else {
-                expect_error(response, 403, "forbidden", &format!("certificate of {process} does not permit")).await;
+                expect_error(response, 403, "forbidden", &format!("{process} certificate does not permit")).await;
             }
         }
     }
@@ -435,7 +435,7 @@ async fn with_tls_only_frontends_get_a_link_and_only_operators_change_stocks() {
 
 #[tokio::test]
 async fn no_kind_of_lookup_returns_the_old_value_of_a_confirmed_announcement() {
-    // A wait ends after one TTL. This one survives any stall that the link survives.
+    // A wait times out after one TTL. This TTL outlasts any stall that the link survives.
     let cluster = Cluster::with_leases(3_000, LASTING_LEASE_MS).await;
     let directory = tempfile::tempdir().unwrap();
     let catalog = cluster.catalog(directory.path()).await;

@@ -1,4 +1,4 @@
-//! More stocks than one request, one page or one message takes.
+//! More stocks than fit in one request, page or message.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use crate::support::{Cluster, RunningCatalog, eventually};
 /// More than twice any of the limits.
 const STOCKS: usize = 2 * PAGE_STOCKS_MAX + 1;
 
-/// Names of the greatest length, which make the largest messages. They are sorted.
+/// Sorted names of maximum length, which produce the largest messages.
 fn names() -> Vec<StockName> {
     (0..STOCKS).map(|number| format!("{number:0STOCK_NAME_BYTES_MAX$}").parse().unwrap()).collect()
 }
@@ -33,7 +33,7 @@ async fn with_many_stocks() -> (Cluster, RunningCatalog, TempDir) {
     (cluster, catalog, directory)
 }
 
-/// Returns the names in a list and its `next_after`. Checking so long a list against the API description takes long.
+/// Returns a list's names and its `next_after`. Validating such a long list against the API description is slow.
 async fn list(catalog: &RunningCatalog, query: &str) -> (Vec<StockName>, Value) {
     let response = Caller::new().http().get(format!("{}/stocks?{query}", catalog.url)).send().await.unwrap();
     let body: Value = response.json().await.unwrap();
@@ -85,7 +85,7 @@ async fn a_frontend_gets_every_stock_of_the_largest_messages_and_an_invalidation
         assert_eq!(Vec::from_iter(readings.iter().map(|reading| reading.value.unwrap().name)), part);
         assert!(readings.iter().all(|reading| reading.cacheable));
     }
-    // The second change invalidates exactly the stocks that the first one has prefetched.
+    // The second change invalidates exactly the stocks that the first one prefetched.
     let prefetch = &names[..PREFETCHES_MAX];
     for (cached, on_hand) in [(&names[..], 8), (prefetch, 7)] {
         let leader = Arc::clone(&cluster.leader);
@@ -126,7 +126,7 @@ async fn a_message_with_one_name_too_many_closes_the_link_instead_of_being_cut()
     let directory = tempfile::tempdir().unwrap();
     let catalog = cluster.catalog(directory.path()).await;
     catalog.until_listed().await;
-    // The name is short, so that the number of names closes the link and not the size of the message.
+    // The name is short, so the link closes because of the name count, not the message size.
     let name: StockName = "BoarCo".parse().unwrap();
     for (extra, is_answered) in [(0, true), (1, false)] {
         for message in [

@@ -1,4 +1,4 @@
-//! Tests of a catalog in this process, with a fake leader and fake frontends.
+//! Tests an in-process catalog with a fake leader and fake frontends.
 
 mod description;
 mod http;

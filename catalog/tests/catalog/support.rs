@@ -1,4 +1,4 @@
-//! Starts a catalog in this process, with a fake leader and fake frontends.
+//! Starts an in-process catalog with a fake leader and fake frontends.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -40,9 +40,9 @@ use parking_lot::Mutex;
 use tokio::{net::TcpListener, sync::mpsc, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
 
-/// A catalog is silent for one TTL after its start, so most tests have a short one.
+/// A catalog is silent for one TTL after startup, so most tests use a short TTL.
 const TTL_MS: u64 = 150;
-/// A lease that no stall of the machine lets expire.
+/// A lease long enough to outlast any machine stall.
 pub(crate) const LASTING_LEASE_MS: u64 = 3_600_000;
 
 const STOCKS: &str = r#"
@@ -83,16 +83,16 @@ pub(crate) struct FakeLeader {
     pub(crate) confirmed: Mutex<Option<LogPosition>>,
     /// The names in each request with listing changes.
     pub(crate) listed: Mutex<Vec<Vec<StockName>>>,
-    /// The responses to the next requests with listing changes, which are then not executed.
+    /// Canned responses for the next requests with listing changes. Those requests are not executed.
     pub(crate) answers: Mutex<VecDeque<Result<Submitted, ApiError>>>,
     /// Closes the link instead of responding to the next request with listing changes.
     pub(crate) hangs_up: AtomicBool,
-    /// The newest connection of the catalog, and the replies that arrive on it.
+    /// The catalog's latest connection and the replies that arrive on it.
     catalog: tokio::sync::Mutex<Option<(LinkSender<ReplicaToCatalog>, mpsc::Receiver<PublishReply>)>>,
 }
 
 impl FakeLeader {
-    /// Changes a stock of the leader, unless `rule` rejects that.
+    /// Changes a stock on the leader, unless `rule` rejects the change.
     fn change(
         &self,
         name: StockName,
@@ -276,7 +276,7 @@ impl RunningCatalog {
         dialer.dial(hello, None).await.unwrap()
     }
 
-    /// Waits until it has stopped by itself, and returns the reason.
+    /// Waits for the catalog to exit and returns the reason.
     pub(crate) async fn failure(self) -> anyhow::Error {
         tokio::time::timeout(WAIT_MAX, self.task).await.unwrap().unwrap().unwrap_err()
     }
@@ -297,7 +297,7 @@ impl RunningCatalog {
 pub(crate) struct Cluster {
     pub leader: Arc<FakeLeader>,
     pub config: ClusterConfig,
-    /// The text of the stocks file.
+    /// The contents of the stocks file.
     pub stocks: String,
 }
 

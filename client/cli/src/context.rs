@@ -133,7 +133,7 @@ impl Context {
     /// cluster could be listening at the default address.
     pub(crate) fn must_name_cluster(&self) -> Result<()> {
         if self.args.url.is_none() && !self.config.exists() {
-            let why = "cannot tell which cluster you mean; run this in its checkout, or add --config or --url";
+            let why = "cannot determine which cluster to use; run this in its checkout, or add --config or --url";
             bail!(CliError::new(Exit::Usage, why));
         }
         Ok(())

@@ -59,7 +59,7 @@ def checked_key(key: object) -> str:
 
 def account_filter(account: str) -> str | None:
     if account is None:
-        raise TypeError("account: expected a string; leave it out for all accounts")
+        raise TypeError("account: expected a string; omit it for all accounts")
     return None if account is ANY_ACCOUNT else account
 
 

@@ -82,14 +82,16 @@ class Session(Generic[Client]):
         token_over_http: bool,
     ):
         if not urls:
-            raise ValueError("expected the URLs of frontends, such as http://127.0.0.1:8080")
+            raise ValueError("expected frontend URLs, such as http://127.0.0.1:8080")
         if ca is not None and not os.path.isfile(ca):
             raise ValueError("ca: expected the path of an existing file, such as certs/ca.pem")
         path = None if ca is None else os.path.abspath(ca)
         self.frontends: list[Frontend[Client]] = [Frontend(url, path, self.connection_kind) for url in urls]
         for frontend in self.frontends:
             if token is not None and token_over_http is not True and frontend.is_exposed():
-                raise ValueError(f"{frontend.url} would get the token unencrypted; use https, or token_over_http=True")
+                raise ValueError(
+                    f"refusing to send the token unencrypted to {frontend.url}; use https, or token_over_http=True"
+                )
         # A token from a file ends with a newline. The HTTP library would reject that, and quote the token.
         if token is not None and not re.fullmatch(r"[!-~]+", token.strip()):
             raise ValueError("the token is empty or has invalid characters")
@@ -105,7 +107,7 @@ class Session(Generic[Client]):
 
     def refuse_if_closed(self) -> None:
         if self.is_closed:
-            raise BazaarError("the client is closed; make a new one", ResponseInfo(uuid.uuid4().hex, {}))
+            raise BazaarError("the client is closed; create a new one", ResponseInfo(uuid.uuid4().hex, {}))
 
     def end_calls(self) -> None:
         """Streams end now. Other calls still get the response that they wait for, which spares an unknown outcome."""
@@ -150,7 +152,7 @@ class Call(Generic[Client]):
         self.frontend = self.session.preferred
 
     def no_slot_error(self) -> BazaarError:
-        reason = f"the timeout is over, and {CALLS_IN_FLIGHT_MAX} other calls are still in flight"
+        reason = f"the timeout expired, and {CALLS_IN_FLIGHT_MAX} other calls are still in flight"
         return self._error(Failure(reason, "time", False))
 
     @contextmanager
@@ -246,7 +248,7 @@ class Call(Generic[Client]):
         """Yields the cursors and events of a stream. Any other body is kept for `on_end`."""
         # The library's timeouts restart with each chunk.
         if time.monotonic() > self.deadline:
-            raise Failure("the timeout is over", "time", True)
+            raise Failure("the timeout expired", "time", True)
         self.received += chunk
         if not (self.request.is_stream and self.is_accepted):
             return
@@ -266,14 +268,14 @@ class Call(Generic[Client]):
                 self.pause = PAUSE_SECONDS_MIN
             # A forked process must not read from the connection of its parent.
             if self.is_over or os.getpid() != self.process:
-                raise Failure("the stream has ended", "time", False)
+                raise Failure("the stream ended", "time", False)
 
     def on_end(self) -> tuple[Any, ResponseInfo]:
         """Returns the body, or None if a successful response has no JSON."""
         if not self.is_accepted:
             raise _response_failure(self.response, bytes(self.received))
         if self.request.is_stream:
-            raise Failure("the stream has ended", "time", False)
+            raise Failure("the stream ended", "time", False)
         has_json = self.response.status_code == 200 and self.request.accept == "application/json"
         body = _parse(bytes(self.received)) if has_json else None
         self.has_succeeded = True

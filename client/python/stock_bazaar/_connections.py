@@ -110,7 +110,7 @@ def _checked(url: str) -> str:
         if parsed.scheme in ("http", "https") and parsed.host and (parsed.port or 0) < 2**16 and not has_extras:
             return url.rstrip("/")
     # Without the value, which may contain a password.
-    raise ValueError("expected the URL of a frontend, such as http://127.0.0.1:8080, without a user name or a query")
+    raise ValueError("expected a frontend URL, such as http://127.0.0.1:8080, without a user name or a query")
 
 
 def _proxy_for(url: httpx.URL) -> httpx.Proxy | None:

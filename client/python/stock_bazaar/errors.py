@@ -43,7 +43,7 @@ class UnknownOutcome(BazaarError):
     """
 
     def __init__(self, key: str, reason: str, info: ResponseInfo, error: ApiError | None = None):
-        super().__init__(f"outcome unknown: {reason}; send the request again with the key {key}", info, error)
+        super().__init__(f"outcome unknown: {reason}; retry safely with the key {key}", info, error)
         self.key = key
 
 

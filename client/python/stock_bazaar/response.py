@@ -43,5 +43,5 @@ def with_info(data: Any, info: ResponseInfo) -> Any:
 def response_info(result: Mapping[str, object]) -> ResponseInfo:
     """Describes the response that returned this result or list item."""
     if not isinstance(result, _Result):
-        raise TypeError("expected a result of a call, not a copy or a part of one")
+        raise TypeError("expected the result of a call, not a copy or part of it")
     return result.info

@@ -1,6 +1,6 @@
 """Tests `AsyncBazaar`, and how both clients are closed and interrupted. tests/e2e/api/packages.rs runs this.
 
-The argument is the URL of a frontend without TLS. Clients reach it through a relay, which can imitate an outage.
+The argument is the URL of a frontend without TLS. Clients reach it through a relay, which can simulate an outage.
 """
 
 import asyncio
@@ -24,7 +24,7 @@ logging.getLogger("stock_bazaar").addFilter(lambda record: warnings.append(recor
 
 
 class Relay:
-    """Passes requests to the frontend. It withholds their responses while `mode` is "silent".
+    """Forwards requests to the frontend. Withholds their responses while `mode` is "silent".
 
     In the mode "brief", it goes down as soon as a stream has started.
     """
@@ -120,7 +120,7 @@ async def close_ends_streams(direct):
             events.append(event)
 
     for kind in [Bazaar, AsyncBazaar]:
-        # The stream waits for an event, for the head of its response, or for its next attempt.
+        # The stream waits for an event, for the response headers, or for its next attempt.
         for mode in ["up", "silent", "overloaded"]:
             warnings.clear()
             relay, events = await Relay().start(mode), []
@@ -128,7 +128,7 @@ async def close_ends_streams(direct):
             reader = asyncio.create_task(read(bazaar.stream_events(), events))
             await until(lambda: events or relay.withheld or warnings)
             relay.mode = "silent"
-            # Once the relay withholds the event of this order, nothing more can wake the stream.
+            # Once the relay withholds this order's event, nothing else can wake the stream.
             await direct.create_order(BUY, key=f"{kind.__name__}/{mode}")
             await until(lambda: relay.withheld or warnings)
             warnings.clear()
@@ -236,7 +236,7 @@ async def run(test):
         await test(bazaar)
 
 
-# No timeout may do the work of `close`. A test that hangs is ended by the alarm.
+# A timeout must not mask a broken `close`. The alarm ends a hung test.
 _calls.SILENCE_SECONDS_MAX = 3600
 signal.alarm(60)
 for test in [

@@ -1,4 +1,4 @@
-"""The same steps as in client/typescript/tests. tests/e2e/api/packages.rs runs them, and kills processes."""
+"""The same steps as in client/typescript/tests. tests/e2e/api/packages.rs runs them and kills processes."""
 
 import logging
 import multiprocessing
@@ -30,7 +30,7 @@ def buy(name, quantity):
     return {"name": name, "type": "buy", "quantity": quantity}
 
 
-# A float cannot hold this total.
+# A float cannot represent this total.
 bazaar.change_stock({"action": "list", "name": "A/B +", "price": Decimal("999999999.99"), "quantity": 10**9})
 hold = bazaar.create_basket({"lines": [buy("A/B +", 10**9 - 1)], "hold_seconds": 600, "account": "a/b"}, key="cart")
 assert hold["total"] == Decimal("999999998990000000.01")
@@ -97,7 +97,7 @@ Bazaar("http://localhost", "http://127.0.0.2", "http://[::1]", "https://shop.exa
 Bazaar("http://shop.example", token="secret", token_over_http=True)
 Bazaar("http://shop.example")
 
-# Only what time can cure is retried, and each retry is logged.
+# Only transient errors are retried, and each retry is logged.
 retries = []
 logging.getLogger("stock_bazaar").addFilter(retries.append)
 failure(BazaarError, lambda: Bazaar(URLS[0]).create_order(buy("S1", 1)))
@@ -105,7 +105,7 @@ failure(BazaarError, lambda: next(Bazaar(URLS[0]).stream_events()))
 assert not retries
 with socket.create_server(("127.0.0.1", 0)) as server:
     url = f"http://127.0.0.1:{server.getsockname()[1]}"
-    # A refusal says nothing about the attempt before it.
+    # A rejection says nothing about the previous attempt.
     threading.Thread(target=lambda: server.accept()[0].recv(1)).start()
     revoked = Bazaar(url, URLS[0], token="revoked", ca=CA)
     assert failure(UnknownOutcome, lambda: revoked.create_order(buy("S1", 1))).kind == "unauthenticated"
@@ -117,7 +117,7 @@ def quantity_bought(quantity):
     return bazaar.create_order(buy("S1", quantity))["quantity"]
 
 
-# Each call gets its own result or error, in forked processes and beside many streams.
+# Each call gets its own result or error, in forked processes and alongside many streams.
 streams = [bazaar.stream_events() for _ in range(110)]
 assert all(next(stream)[1]["number"] == 1 for stream in streams)
 bazaar.get_stock("S1")
@@ -133,7 +133,7 @@ failure(FeedReset, lambda: next(bazaar.stream_events("1@another-cluster")))
 
 
 def show(what, order):
-    # In one piece, because both threads write.
+    # A single write, because both threads print.
     os.write(1, f"{what} {order['number']}\n".encode())
 
 

@@ -90,7 +90,7 @@ impl Builder {
     pub fn build(self) -> Result<Bazaar, SetupError> {
         // reqwest would send these instead of the token, and they would appear in the log.
         if self.urls.iter().filter_map(|url| Url::parse(url).ok()).any(|url| url.authority().contains('@')) {
-            return Err(SetupError("a frontend URL has a user name or a password; use a token".into()));
+            return Err(SetupError("a frontend URL contains a user name or password; use a token".into()));
         }
         check_urls(&self.urls)?;
         let mut builder = reqwest::Client::builder()
@@ -126,7 +126,9 @@ impl Builder {
     fn headers(&self) -> Result<HeaderMap, SetupError> {
         let Some(token) = self.token.as_deref().map(str::trim) else { return Ok(HeaderMap::new()) };
         if let Some(url) = self.urls.iter().find(|url| is_exposed(url) && !self.token_over_http) {
-            return Err(SetupError(format!("{url} would get the token unencrypted; use https, or token_over_http")));
+            return Err(SetupError(format!(
+                "refusing to send the token unencrypted to {url}; use https, or token_over_http"
+            )));
         }
         if token.is_empty() || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
             return Err(SetupError("the token is empty or has invalid characters".into()));
@@ -216,8 +218,8 @@ mod tests {
             (Bazaar::builder([""; 0]), "no frontend URL"),
             (Bazaar::builder(["localhost:8080"]), "invalid frontend URL 'localhost:8080'"),
             (Bazaar::builder(["http://localhost/?a"]), "invalid frontend URL"),
-            (remote().token("secret"), "http://10.0.0.1:1 would get the token unencrypted"),
-            (Bazaar::builder(["http://me:secret@localhost"]), "has a user name or a password"),
+            (remote().token("secret"), "refusing to send the token unencrypted to http://10.0.0.1:1"),
+            (Bazaar::builder(["http://me:secret@localhost"]), "contains a user name or password"),
             (local().token(" \n"), "the token is empty"),
             (local().ca("missing.pem"), "cannot read the CA missing.pem"),
             (local().ca("Cargo.toml"), "it has no certificate"),

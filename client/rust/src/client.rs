@@ -256,7 +256,7 @@ impl Bazaar {
             // would never fail over from an unresponsive frontend.
             let mut guard = ChooseAgain(Some(self));
             let url = self.choose().await;
-            *last_url.lock().expect("nothing panics with this lock") = url;
+            *last_url.lock().expect("nothing panics while holding this lock") = url;
             let request = (self.frontends.transport)(method.clone(), format!("{url}{path}")).await;
             let request = with_header(request, headers::CLUSTER_ID, self.cluster.as_deref());
             let result = attempt(request.header(headers::REQUEST_ID, request_id)).await;
@@ -269,7 +269,7 @@ impl Bazaar {
             result
         };
         retrying(self.retry, once).await.result.map_err(|failure| {
-            let url = format!("{}{path}", last_url.lock().expect("nothing panics with this lock"));
+            let url = format!("{}{path}", last_url.lock().expect("nothing panics while holding this lock"));
             Box::new(FailedRequest { url, request_id: request_id.into(), failure })
         })
     }

@@ -219,7 +219,7 @@ impl Bazaar {
         self.change(&format!("/baskets/{id}/returns"), key, body).await
     }
 
-    /// Lists what an account owns and holds, by stock name.
+    /// Lists what an account owns and has on hold, by stock name.
     pub fn list_positions(&self, account: &AccountId, after: Option<StockName>) -> Pages<Position, StockName> {
         Pages::new(self, format!("/accounts/{}", url_encoded(account.as_str())), "after", after, |response| {
             response.json().map(|AccountPage { data, next_after }| (data.positions, next_after))

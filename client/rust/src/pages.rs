@@ -34,7 +34,7 @@ type Parse<T, C> = fn(&BufferedResponse) -> Result<(Vec<T>, Option<C>), Failure>
 /// # Ok(()) }
 /// ```
 #[derive(Debug)]
-#[must_use = "a list reads nothing until you ask for its items"]
+#[must_use = "lists are lazy and do nothing unless consumed"]
 pub struct Pages<T, C> {
     bazaar: Bazaar,
     /// The path, with the parameters that are the same for all pages.
@@ -71,7 +71,7 @@ impl<T, C: Copy + PartialEq + Display> Pages<T, C> {
         let read = self.bazaar.read(&path, move |response| {
             let (items, next) = parse(&response)?;
             if next.is_some() && next == cursor {
-                return Err(Failure::Foreign { status: 200, text: "the list does not advance".into() });
+                return Err(Failure::Foreign { status: 200, text: "the pagination cursor did not advance".into() });
             }
             Ok((items, next, response.header(headers::CLUSTER_ID).map(Arc::from)))
         });

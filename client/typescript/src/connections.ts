@@ -54,7 +54,7 @@ export class Frontend {
     if (!parsed || !/^https?:$/.test(parsed.protocol) || parsed.href !== parsed.origin + parsed.pathname) {
       // Without the value, which may contain a password.
       throw new TypeError(
-        "expected the URL of a frontend, such as http://127.0.0.1:8080, without a user name or a query",
+        "expected a frontend URL, such as http://127.0.0.1:8080, without a user name or a query",
       );
     }
     this.url = parsed.href.replace(/\/+$/, "");

@@ -42,7 +42,7 @@ export class UnknownOutcome extends BazaarError {
     info: ResponseInfo,
     error?: ApiError,
   ) {
-    super(`outcome unknown: ${reason}; send the request again with the key ${key}`, info, error);
+    super(`outcome unknown: ${reason}; retry safely with the key ${key}`, info, error);
   }
 }
 

@@ -89,7 +89,9 @@ export class Bazaar {
     const frontends = urls.map((url) => new Frontend(url, caPem));
     const exposed = frontends.find((frontend) => frontend.isExposed);
     if (exposed && token !== undefined && tokenOverHttp !== true) {
-      throw new TypeError(`${exposed.url} would get the token unencrypted; use https, or tokenOverHttp: true`);
+      throw new TypeError(
+        `refusing to send the token unencrypted to ${exposed.url}; use https, or tokenOverHttp: true`,
+      );
     }
     const warn = (message: string) => logger.warn(`stock-bazaar: ${message}`);
     this.#transport = new Transport(frontends, token && `Bearer ${token.trim()}`, retrySeconds * 1_000, warn);
@@ -314,14 +316,14 @@ function withBody(wanted: Request, key: string, body: object): Request {
 
 /** Plain JavaScript has no compiler to find a misspelt `key`, and ignoring it would buy twice. */
 function checkOptions(options: object, names: string[]) {
-  const expected = `expected an object with some of: ${names.join(", ")}`;
+  const expected = `expected an object with any of: ${names.join(", ")}`;
   if (Object.prototype.toString.call(options) !== "[object Object]")
     throw new TypeError(`invalid options; ${expected}`);
   for (const [name, value] of Object.entries(options)) {
     if (!names.includes(name)) throw new TypeError(`unknown option ${name}; ${expected}`);
     // These would buy a second time, buy at any price, or list the orders of all customers.
     if (value === null || (value === undefined && ["key", "ifMatch", "account"].includes(name))) {
-      throw new TypeError(`${name} is ${value}; pass a value, or leave it out`);
+      throw new TypeError(`${name} is ${value}; pass a value or omit it`);
     }
   }
 }

@@ -24,7 +24,7 @@ function exact(name: string, value: unknown) {
     throw new TypeError(`${name || "body"}: expected plain data, got a ${kind}`);
   }
   if (value === undefined && name !== "reference")
-    throw new TypeError(`${name} is undefined; pass a value, or leave it out`);
+    throw new TypeError(`${name} is undefined; pass a value or omit it`);
   if (typeof value === "number" && !Number.isFinite(value))
     throw new TypeError(`${name}: expected a number, got ${value}`);
   if (!MONEY.has(name) || typeof value !== "string") return value;

@@ -19,7 +19,7 @@ const infos = (shared[Symbol.for("stock-bazaar.responses")] ??= new WeakMap());
 /** Describes the response that returned this result or list item. */
 export function responseInfo(result: object): ResponseInfo {
   const info = infos.get(result);
-  if (!info) throw new TypeError("expected a result of a call, not a copy or a part of one");
+  if (!info) throw new TypeError("expected the result of a call, not a copy or part of it");
   return info;
 }
 

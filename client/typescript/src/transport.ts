@@ -87,7 +87,7 @@ export class Transport {
           if (event !== "start") yield { cursor: id, item: decodeEvent(data) };
           request.query.after = id;
         }
-        throw new Failure("the stream has ended", "time", false);
+        throw new Failure("the stream ended", "time", false);
       } catch (error) {
         if (error instanceof FeedReset) throw error;
         await call.retryOrThrow(error);
@@ -159,7 +159,7 @@ class Call {
     const inTurn = [...frontends.slice(start), ...frontends.slice(0, start)];
     // Even if this call gives up: with short timeouts, no call would otherwise get past a silent frontend.
     this.transport.preferred = inTurn[0];
-    this.throwIfAborted("no response has arrived");
+    this.throwIfAborted("no response was received");
     const untried = inTurn.find((frontend) => !this.#failures.has(frontend));
     const next = untried ?? inTurn.find((frontend) => this.#failures.get(frontend)?.cure === "time");
     const askedMs = untried ? 0 : 1_000 * (Number(failure.headers?.["retry-after"]) || 0);

@@ -1,4 +1,4 @@
-// The same steps as in client/python/tests. tests/e2e/api/packages.rs runs them, and kills processes.
+// The same steps as in client/python/tests. tests/e2e/api/packages.rs runs them and kills processes.
 
 import assert from "node:assert/strict";
 import { existsSync, readFileSync } from "node:fs";
@@ -27,7 +27,7 @@ async function all<T>(items: AsyncIterable<T>) {
 
 const buy = (name: string, quantity: number): Line => ({ name, type: "buy", quantity });
 
-// A float cannot hold this total.
+// A float cannot represent this total.
 await bazaar.changeStock({ action: "list", name: "A/B +", price: "999999999.99", quantity: 1e9 });
 const hold = await bazaar.createBasket({ lines: [buy("A/B +", 1e9 - 1)], hold_seconds: 600, account: "a/b" }, { key: "cart" });
 assert.equal(hold.total, "999999998990000000.01");
@@ -70,7 +70,7 @@ assert.equal((await failure(Rejected, bazaar.changeStock(count, { clusterId: "an
 await bazaar.changeStock(count, { clusterId: responseInfo(stock).clusterId });
 await Promise.all([bazaar.getReadiness(), bazaar.getLiveness()]);
 
-// A bundler makes copies of the package, and renames their classes.
+// A bundler duplicates the library and renames its classes.
 function bundled(file: string, copy: string) {
   const source = readFileSync(createRequire(import.meta.url).resolve("stock-bazaar").replace(/index\.js$/, file), "utf8");
   const renamed = source.replace(/^export class (\w+)/gm, `export const $1 = class ${copy}`);
@@ -107,7 +107,7 @@ new Bazaar({ urls: ["http://localhost", "http://127.0.0.2", "http://[::1]", "htt
 new Bazaar({ urls: ["http://shop.example"], token: "secret", tokenOverHttp: true });
 new Bazaar({ urls: ["http://shop.example"] });
 
-// Only what time can cure is retried, and each retry is logged.
+// Only transient errors are retried, and each retry is logged.
 const retries: string[] = [];
 const logger = { warn: (message: string) => retries.push(message) };
 await failure(BazaarError, new Bazaar({ urls: [urls[0]], logger }).createOrder(buy("S1", 1)));
@@ -116,11 +116,11 @@ assert.equal(retries.length, 0);
 const server = createServer((socket) => socket.on("error", () => {}).once("data", () => socket.destroy()));
 await once(server.listen(0, "127.0.0.1").unref(), "listening");
 const url = `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
-// A refusal says nothing about the attempt before it.
+// A rejection says nothing about the previous attempt.
 const revoked = new Bazaar({ urls: [url, urls[0]], ca, token: "revoked", logger });
 assert.equal((await failure(UnknownOutcome, revoked.createOrder(buy("S1", 1)))).kind, "unauthenticated");
 assert.equal(retries.length, 1);
-// A stream from "now" that breaks before its first event continues where it has started.
+// A stream from "now" that disconnects before its first event resumes where it started.
 const asked: (string | undefined)[] = [];
 const brief = createHttpServer((request, response) => {
   const event = asked.push(request.url) === 1 ? "start\nid: 7@c" : "order\nid: 8@c";

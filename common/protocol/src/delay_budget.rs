@@ -192,7 +192,7 @@ impl DelayBudget {
     /// Describes a connected holder for operators: its round trip, and whether it has stopped renewing or is suspended.
     pub fn status(&self, round_trip: Option<Duration>, now: MonotonicTime) -> HolderStatus {
         let problem = if self.silent_for(now) > self.leases.ttl() {
-            Some("does not renew its lease; check its host and network".into())
+            Some("is not renewing its lease; check its host and network".into())
         } else if self.is_suspended() {
             let millis = round_trip.unwrap_or_default().as_millis();
             Some(format!("gets no lease until it responds quickly, because it delayed trades (round trip {millis} ms)"))

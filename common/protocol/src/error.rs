@@ -257,7 +257,7 @@ impl ApiError {
 
     /// The error for a write rejected because the replicas' disks are nearly full.
     pub fn no_space() -> Self {
-        Self::new(ErrorKind::NoSpace, "the replicas' disks are nearly full; when space is available, try again")
+        Self::new(ErrorKind::NoSpace, "the replicas' disks are nearly full; try again when space is available")
     }
 
     /// The error for a request that requires a newer cluster version.

@@ -437,10 +437,9 @@ impl Serving {
     pub fn check(self) -> Result<(), ApiError> {
         let (kind, message) = match self {
             Self::Yes => return Ok(()),
-            Self::Silent => (
-                ErrorKind::CatalogUnavailable,
-                "the catalog has just started and waits until earlier leases have expired",
-            ),
+            Self::Silent => {
+                (ErrorKind::CatalogUnavailable, "the catalog just started and is waiting for earlier leases to expire")
+            }
             Self::NoLease => {
                 (ErrorKind::NoLeader, "the catalog has no lease from an order leader, so its values may be stale")
             }

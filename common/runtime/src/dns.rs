@@ -174,7 +174,7 @@ mod tests {
         [SocketAddr::from(([127, 0, 0, 1], port))].into()
     }
 
-    /// A lookup that completes when the test sends the answer.
+    /// A lookup that completes when the test sends the result.
     fn slow() -> (oneshot::Sender<Addresses>, impl FnOnce(String) -> BoxFuture<'static, io::Result<Addresses>>) {
         let (answer, answered) = oneshot::channel();
         (answer, |_| async { answered.await.map_err(io::Error::other) }.boxed())

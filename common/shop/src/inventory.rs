@@ -142,15 +142,15 @@ pub enum Rejection {
     PriceLimit { price: Cents },
     #[error("the stock has changed: its version is {version}")]
     StockChanged { version: u64 },
-    #[error("this stock has rules for accounts; name the account that trades")]
+    #[error("this stock requires an account")]
     AccountRequired,
-    #[error("limit per account exceeded: it allows {available} more")]
+    #[error("per-account limit exceeded: this account can buy {available} more")]
     AccountLimit { available: u64 },
     #[error("insufficient position: the account owns {available}")]
     InsufficientPosition { available: u64 },
     #[error("clients cannot sell this stock; return the order instead")]
     SellingDisabled,
-    #[error("cannot remove the stock: holds reserve {held} of it; cancel them, or wait until they end")]
+    #[error("cannot remove the stock: {held} on hold; cancel the holds or wait for them to end")]
     StockHeld { held: u64 },
     #[error(
         "cannot hold another basket: this client has used its share of the {HOLDS_MAX} open holds; try later with \
@@ -171,13 +171,13 @@ pub enum Rejection {
     ReturnLimit { available: u64 },
     #[error("cannot return a sell; specify the order number of a buy")]
     NotABuy,
-    #[error("only the token that made this basket or order, or one with the scope 'admin', can change it")]
+    #[error("only the token that created this basket or order, or one with the scope 'admin', can change it")]
     OtherToken,
     #[error("the stock is closed")]
     StockClosed,
     #[error("with kept and added units at different prices, the hold would have more than {BASKET_LINES_MAX} lines")]
     TooManyLines,
-    #[error("the basket has another total than the one that you named; read it again")]
+    #[error("the basket's total does not match the one you specified; fetch the basket again")]
     BasketChanged,
 }
 

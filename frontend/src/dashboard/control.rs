@@ -179,10 +179,10 @@ fn authorize(headers: &HeaderMap, token: &str) -> Result<(), &'static str> {
         return Err("only browsers on this machine can send commands");
     }
     if !is_same_origin(headers) {
-        return Err("the request comes from another website");
+        return Err("cross-site requests are not allowed");
     }
     if !is_equal(headers.get(TOKEN_HEADER).and_then(|given| given.to_str().ok()).unwrap_or_default(), token) {
-        return Err("missing or wrong token; open the address that 'bazaar cluster start' printed");
+        return Err("missing or invalid token; open the address that 'bazaar cluster start' printed");
     }
     Ok(())
 }
@@ -287,13 +287,13 @@ mod tests {
         }
         let refusal = |host, origin, token| authorize(&request(host, origin, token), TOKEN).unwrap_err();
         for origin in [Some("http://evil.example"), Some("http://127.0.0.1:9090"), None] {
-            assert_eq!(refusal("127.0.0.1:8080", origin, TOKEN), "the request comes from another website");
+            assert_eq!(refusal("127.0.0.1:8080", origin, TOKEN), "cross-site requests are not allowed");
         }
         let remote = refusal("bazaar.example:8080", Some("http://bazaar.example:8080"), TOKEN);
         assert_eq!(remote, "only browsers on this machine can send commands");
         for token in ["", &TOKEN[1..], "0123456789abcdef0123456789abcdeX"] {
             let reason = refusal("127.0.0.1:8080", Some("http://127.0.0.1:8080"), token);
-            assert!(reason.starts_with("missing or wrong token"), "{reason}");
+            assert!(reason.starts_with("missing or invalid token"), "{reason}");
         }
     }
 

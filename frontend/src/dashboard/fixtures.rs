@@ -1,4 +1,4 @@
-//! Example data for tests.
+//! Test fixtures.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +17,7 @@ use super::{
     traffic::Traffic,
 };
 
-/// A replica of a cluster that replica 3 leads in term 7, with 40 entries. That term began at index 11.
+/// A replica with 40 entries. Replica 3 leads term 7, which started at index 11.
 pub(crate) fn replica(id: ReplicaId) -> ReplicaState {
     let health = Health {
         leader: Some(3),
@@ -94,7 +94,7 @@ pub(crate) fn view() -> View {
     }
 }
 
-/// The replicas after the crash of replica 3. Replica 2 has won term 8 at the time 1,040.
+/// The replicas after replica 3 crashed. Replica 2 won term 8 at time 1,040.
 pub(crate) fn after_a_crash() -> Vec<ReplicaState> {
     let follows = (100, 7, EventDetails::LeaderChanged { leader: Some(3) });
     let voter = vec![follows.clone(), (1_038, 8, EventDetails::Voted { candidate: 2, term: 8, is_pre_vote: false })];
@@ -119,7 +119,7 @@ pub(crate) fn after_a_crash() -> Vec<ReplicaState> {
     replicas
 }
 
-/// What a frontend has seen of that crash.
+/// A frontend's view of that crash.
 pub(crate) fn outage() -> ObservedOutage {
     ObservedOutage {
         lost: 3,
@@ -132,7 +132,7 @@ pub(crate) fn outage() -> ObservedOutage {
     }
 }
 
-/// Makes a replica unreachable. Its Raft state remains as the last known one.
+/// Makes a replica unreachable, keeping its last known Raft state.
 pub(crate) fn stop(replica: &mut ReplicaState, why: Absence) {
     replica.health = Err(why);
     replica.is_current = false;

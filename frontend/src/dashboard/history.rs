@@ -44,7 +44,7 @@ fn sentence(event: &RaftEvent) -> String {
         EventDetails::TransferFailed { .. } => "leadership transfer failed".into(),
         EventDetails::SnapshotRefused { by, .. } => format!("replica {by} refused a snapshot"),
         EventDetails::SetAside { .. } => "moved its corrupt files aside".into(),
-        EventDetails::Other => "an event of another version".into(),
+        EventDetails::Other => "an event from another version".into(),
         _ => event.what.clone(),
     }
 }

@@ -128,7 +128,7 @@ async fn check_lookups(app: &App, id: &RequestId) -> Result<(), ApiFailure> {
     if app.lookups.leased_until().is_none() && app.lookups.waits_for_lease() {
         return Err(ApiFailure::new(
             ErrorKind::CatalogUnavailable,
-            "the cache has no lease from the catalog yet; trades work",
+            "the cache has no lease from the catalog yet; trades are not affected",
         ));
     }
     let error = match app.catalog.check_ready(id).await {

@@ -159,7 +159,7 @@ pub(crate) async fn read<Q: TypedQuery>(gateway: &Gateway, query: Q) -> Result<Q
 }
 
 fn no_answer() -> ApiError {
-    ApiError::new(ErrorKind::NoLeader, "the order leader does not respond")
+    ApiError::new(ErrorKind::NoLeader, "the order leader is not responding")
 }
 
 /// Reads one stock from the leader. The result does not enter the cache.

@@ -281,7 +281,7 @@ mod tests {
             self.0.send(&CatalogToFrontend::Fetched(names.iter().map(reading).collect()), None);
         }
 
-        /// Invalidates `names`, and checks that the next message acknowledges that and asks for `prefetch`.
+        /// Invalidates `names` and checks that the next message acknowledges it and requests `prefetch`.
         async fn invalidate(&mut self, names: &[StockName], prefetch: &[StockName]) {
             self.0.send(&CatalogToFrontend::Invalidate(InvalidatedStocks::Named(names.to_vec())), None);
             assert_eq!(self.receive().await, FrontendToCatalog::Acknowledge { prefetch: prefetch.to_vec() });
@@ -294,7 +294,7 @@ mod tests {
 
     type Response = oneshot::Receiver<Reading<Option<Arc<StockResponse>>>>;
 
-    /// Queues the lookups of `count` different stocks.
+    /// Queues lookups for `count` distinct stocks.
     fn queue_lookups(count: usize) -> (Vec<StockName>, mpsc::Receiver<QueuedFetch>, Vec<Response>) {
         let names: Vec<StockName> = (0..count).map(|number| format!("S{number}").parse().unwrap()).collect();
         let (sender, queue) = mpsc::channel(count);
@@ -322,7 +322,7 @@ mod tests {
         for message in &messages[..FETCH_MESSAGES_MAX] {
             catalog.expect_fetch(message).await;
         }
-        // No further lookups come before this acknowledgement, and the waiting ones do not hold it up.
+        // No more lookups precede this acknowledgement, and the queued ones do not delay it.
         catalog.invalidate(&[], &[]).await;
         for (position, message) in messages.iter().enumerate() {
             catalog.respond(message);
@@ -341,7 +341,7 @@ mod tests {
         let name = "A".parse().unwrap();
         let entry = |index| LogPosition { term: 1, index };
         let reading = |index, serving| Reading { value: Some(stock(name)), index, cacheable: false, serving };
-        // For each lookup: its consistency, the first reading, and the log index of the reading that it must get.
+        // For each lookup: its consistency, the first reading, and the log index of the expected reading.
         let cases = [
             (Consistency::Current, Serving::Awaits(entry(2)), 2),
             (Consistency::Current, Serving::Awaits(entry(2)), 2),
@@ -362,7 +362,7 @@ mod tests {
         let later = |index, serving| {
             CatalogToFrontend::Awaited(vec![(Wait { entry: entry(index), name }, reading(index, serving))])
         };
-        // The last wait ends with a refusal, whose value must not be treated as a current one.
+        // The last wait ends in a rejection, whose value must not be treated as current.
         for (index, message) in (1..).zip([first, later(2, Serving::Yes), later(3, Serving::Behind)]) {
             catalog.0.send(&message, None);
             for (response, _) in responses.iter_mut().filter(|(_, expected)| *expected == index) {

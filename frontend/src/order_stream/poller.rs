@@ -45,7 +45,7 @@ impl Streams {
             self.ring.send_replace(Some(ring));
             self.follow(start).await;
             tracing::error!(
-                "the leader is missing events that it sent earlier; the replicas were set back to old disks"
+                "the leader is missing events that it sent earlier; the replicas were rolled back to old disks"
             );
             rollbacks += 1;
         }

@@ -123,7 +123,7 @@ impl Subscription {
                 Some((rollbacks, _)) if rollbacks > self.rollbacks => {
                     self.rollbacks = rollbacks;
                     let noun = self.filter.view.noun();
-                    let message = format!("the cluster was set back to an earlier state; all of its {noun}s follow");
+                    let message = format!("the cluster was rolled back to an earlier state; all of its {noun}s follow");
                     Some(reset(self.streams.gateway.cluster(), &message))
                 }
                 Some((_, RingRead::Chunk(chunk))) => Some(chunk),
@@ -208,7 +208,7 @@ pub(super) fn first_chunk(cursor: Option<ClusterNumber>, end: u64, view: View, c
         format!("{noun} {after} does not exist in this cluster, whose last {noun} is {end}")
     } else if after > 0 && !is_own(named.as_deref(), cluster.as_deref()) {
         // The client can hold orders that the restore lost, and whose numbers were reused (ADR 0016).
-        format!("cursor {after} names no cluster, and this one was restored from a backup")
+        format!("cursor {after} has no cluster id, and this cluster was restored from a backup")
     } else {
         return start(&ClusterNumber { number: after, cluster });
     };

@@ -1,4 +1,4 @@
-//! Tests of the ring buffer.
+//! Ring buffer tests.
 
 use bazaar_shop::{
     Cents, IdempotencyKey, Order, Quantity, Side, StockName,
@@ -88,7 +88,7 @@ fn a_full_buffer_drops_its_oldest_orders_and_returns_all_others_in_chunks() {
     }
 }
 
-/// The event of a hold with `weight` stocks.
+/// A hold event with `weight` stocks.
 fn hold(events: u64, orders: u64, weight: usize) -> Event {
     Event::Other(Box::new(OtherEvent {
         progress: Progress { events, orders },
@@ -112,7 +112,7 @@ fn events_that_are_larger_than_a_chunk_are_sent_whole_and_take_their_room_in_the
     ring.extend(vec![hold(2, 1, CHUNK_ORDERS_MAX + 1), hold(3, 1, CHUNK_ORDERS_MAX), later_order(2), later_order(3)]);
     assert_eq!(chunks(&ring, 0, View::Events), [vec![1, 2], vec![3], vec![4, 5]]);
     assert_eq!(chunks(&ring, 0, View::Orders), [vec![1], vec![2, 3]]);
-    // This hold leaves room only for the last order, which is event 5.
+    // This hold leaves space only for the last order, which is event 5.
     ring.extend(vec![hold(6, 3, RING_ORDERS_MAX - 1)]);
     for (view, oldest, rest) in [(View::Events, 5, vec![5, 6]), (View::Orders, 3, vec![3])] {
         assert_eq!(ring.after(oldest - 2, &Filter { view, ..Filter::default() }), RingRead::Behind);

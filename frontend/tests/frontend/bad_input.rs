@@ -159,7 +159,7 @@ async fn unknown_paths_and_methods_are_4xx() {
     }
 }
 
-/// Sends raw bytes, and reads one response, or until the connection is closed.
+/// Sends raw bytes, then reads until one response is complete or the connection closes.
 async fn raw(bazaar: &Bazaar, bytes: &[u8]) -> String {
     let mut stream = TcpStream::connect(bazaar.public).await.unwrap();
     // The frontend may close before it has read everything.
@@ -168,7 +168,7 @@ async fn raw(bazaar: &Bazaar, bytes: &[u8]) -> String {
     let has_no_body = |head: &[u8]| String::from_utf8_lossy(head).contains("content-length: 0\r\n");
     let read = async {
         let mut part = [0; 4_096];
-        // A response without a body ends with its header, and the JSON of an error with a newline.
+        // A response without a body ends after its headers; a JSON error ends with a newline.
         while !(answer.ends_with(b"}\n") || (answer.ends_with(b"\r\n\r\n") && has_no_body(&answer))) {
             match stream.read(&mut part).await {
                 Ok(0) | Err(_) => break,

@@ -17,7 +17,7 @@ fn returned_lines(count: usize) -> Vec<Value> {
     (0..count).map(|index| json!({"index": index, "quantity": 1})).collect()
 }
 
-/// Takes the requests that the leader has received, and returns how many lines each of them has made room for.
+/// Drains the requests that the leader received and returns the line capacity that each one reserved.
 fn take_attempts(bazaar: &Bazaar) -> Vec<usize> {
     let room = |operation| match operation {
         Operation::OnBasket(request) => usize::from(request.lines_max()),

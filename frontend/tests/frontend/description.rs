@@ -25,7 +25,7 @@ async fn exactly_the_described_methods_are_allowed() {
     for (_, path) in &described {
         for method in ["get", "post", "put", "patch", "delete"] {
             if path.ends_with("/stream") && method == "get" {
-                // This stream does not end. It has its own tests.
+                // This stream never ends, so it is tested separately.
                 continue;
             }
             let url = format!("http://{}{}", bazaar.public, filled(path));

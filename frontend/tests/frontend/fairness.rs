@@ -1,4 +1,4 @@
-//! A client that takes all it can get leaves enough for the others.
+//! A greedy client cannot starve the others.
 
 use std::{net::Ipv4Addr, time::Duration};
 
@@ -18,7 +18,7 @@ use crate::{
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A client with another address than [`Bazaar::client`].
+/// A client with a different address from [`Bazaar::client`].
 fn other_client() -> Client {
     bazaar_runtime::security::tls::http_client()
         .local_address(Some(Ipv4Addr::new(127, 0, 0, 2).into()))
@@ -39,8 +39,8 @@ async fn text(request: RequestBuilder) -> String {
     request.timeout(TIMEOUT).send().await.unwrap().text().await.unwrap()
 }
 
-/// Sends more requests than the queue of 64 places takes, while the leader takes none. Then `other` must
-/// get a place, and the frontend must be ready.
+/// Overfills the 64-slot queue while the leader accepts nothing. `other` must still get a slot, and the frontend must
+/// stay ready.
 async fn floods_the_queue(greedy: impl Fn(&Bazaar) -> RequestBuilder, other: Client) {
     let bazaar = bazaar_with("queued_trades_max = 64\ntrade_deadline_ms = 60000").await;
     bazaar.shared.world().is_overloaded = true;

@@ -81,7 +81,7 @@ async fn with_tls_only_the_catalog_and_operators_drop_stocks_and_a_monitor_gets_
     certificates::write(directory.path(), processes).unwrap();
     let [ca, certificate, key] =
         ["ca.pem", "{process}.pem", "{process}.key"].map(|name| directory.path().join(name).display().to_string());
-    // The fakes have no TLS, so this frontend never gets ready. These routes do not need that.
+    // The fakes have no TLS, so this frontend never becomes ready. These routes work regardless.
     let bazaar = start(&format!("[tls]\nca = {ca:?}\ncertificate = {certificate:?}\nkey = {key:?}"), 0).await;
     let config = TlsConfig { ca, certificate, key, public_certificate: None, public_key: None };
     for process in processes {
@@ -99,7 +99,7 @@ async fn with_tls_only_the_catalog_and_operators_drop_stocks_and_a_monitor_gets_
             if !is_permitted {
                 let why = if process == Monitor { "permits only GET /metrics" } else { "does not permit this request" };
                 let body: Value = response.json().await.unwrap();
-                assert_eq!(body["error"]["message"], format!("the certificate of {process} {why}"), "{path}");
+                assert_eq!(body["error"]["message"], format!("the {process} certificate {why}"), "{path}");
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Legacy request forms. Their responses are compared literally.
+//! Legacy request forms. Their responses are compared verbatim.
 
 use crate::fakes::{Answer, BAD_QUANTITY, Bazaar, NO_LEADER, NOT_A_NUMBER, bazaar, send};
 
@@ -6,7 +6,7 @@ fn plain(answer: &Answer) -> (u16, &str) {
     (answer.status, answer.text.as_str())
 }
 
-/// Checks that a trade has failed in the legacy form, with a message that contains `reason`.
+/// Checks that a trade failed with a legacy error whose message contains `reason`.
 #[track_caller]
 fn assert_failed(answer: &Answer, status: u16, reason: &str) {
     assert_eq!((answer.status, answer.json()["order_no"].as_i64()), (status, Some(-1)), "{}", answer.text);
@@ -70,7 +70,7 @@ async fn the_legacy_forms_take_the_side_in_any_case_and_read_it_back_as_it_was_s
         }
     }
     let current = bazaar.post("/orders", r#"{"name":"GameStart","type":"Buy","quantity":1}"#).await;
-    // Outside the legacy forms, there is one spelling.
+    // Outside the legacy forms, only one spelling is accepted.
     current.assert_invalid("expected `buy` or `sell`, got Buy");
 }
 

@@ -1,4 +1,4 @@
-//! Every refusal of every form of a trade says `not_applied` only if the request cannot be a retry.
+//! In every request form, a rejected trade reports `not_applied` only if the request cannot be a retry.
 
 use bazaar_test_support::wait_until;
 use futures::future::join_all;
@@ -16,8 +16,8 @@ const BASKET: &str = r#"{"lines":[{"name":"GameStart","type":"buy","quantity":1}
 const FORM: &str = "application/x-www-form-urlencoded";
 const FIELDS: &str = "name=GameStart&order_type=buy&quantity=1";
 
-/// Sends each form with and without a key, and asks for both formats of errors. Each must fail with `status`, and
-/// name `reason`.
+/// Sends each form with and without a key, requesting both error formats. Each must fail with `status` and mention
+/// `reason`.
 async fn check_outcomes(
     bazaar: &Bazaar,
     (status, reason): (u16, &str),
@@ -124,7 +124,7 @@ async fn the_message_about_an_unknown_outcome_has_the_generated_key() {
     answer.assert_error(504, "outcome_unknown", &format!("(Idempotency-Key: {})", answer.header("idempotency-key")));
 }
 
-/// The frontend has generated the key, so only its own retry shows that the trade has happened.
+/// The frontend generated the key, so only its own retry can show that the trade was executed.
 #[tokio::test]
 async fn an_accepted_trade_whose_order_cannot_be_read_has_an_unknown_outcome() {
     let bazaar = bazaar_with("").await;
@@ -135,13 +135,13 @@ async fn an_accepted_trade_whose_order_cannot_be_read_has_an_unknown_outcome() {
     assert_eq!(answer.json()["error"]["outcome"], "unknown");
 }
 
-/// A client takes a 503 to mean that its write had no effect.
+/// On a 503, a client assumes that its write had no effect.
 #[tokio::test]
 async fn an_accepted_write_does_not_fail_with_the_503_of_the_read_after_it() {
     let bazaar = bazaar_with("").await;
     assert_eq!(bazaar.post_keyed("k", TRADE).await.status, 200);
     let impatient = bazaar.impatient_frontend().await;
-    // The fake leader now refuses reads, but still repeats the stored result of a key for a return.
+    // The fake leader now rejects reads, but still replays a key's stored result for a return.
     bazaar.shared.world().is_overloaded = true;
     // On a busy machine, the write itself can miss the deadline.
     let attempt = async || {

@@ -1,4 +1,4 @@
-//! Lists that are longer than a page. A client that follows the cursors gets every item once, in order.
+//! Pagination. A client that follows the cursors gets every item exactly once, in order.
 
 use bazaar_protocol::{
     api::StockList,
@@ -10,19 +10,19 @@ use serde_json::{Value, json};
 
 use crate::fakes::{Bazaar, World, bazaar, filling::numbered_name};
 
-/// Enough items for a first page, a last one, and one in between.
+/// Enough items for a first, middle and last page.
 const MANY: usize = 2 * PAGE_ORDERS_MAX + 1;
-/// The parameter `limit`, and the size of a full page with it.
+/// The `limit` parameter and the resulting page size.
 const LIMITS: [(Option<usize>, usize); 2] = [(None, PAGE_ORDERS_DEFAULT), (Some(PAGE_ORDERS_MAX), PAGE_ORDERS_MAX)];
 
-/// Reads a list without checking it against the API description, which would take long.
+/// Reads a list, skipping the slow validation against the API description.
 async fn read(request: reqwest::RequestBuilder) -> Value {
     let response = request.send().await.unwrap();
     assert_eq!(response.status(), 200, "{}", response.url());
     response.json().await.unwrap()
 }
 
-/// Follows the cursors of a list to its end, and returns the field `id` of the items, page by page.
+/// Follows a list's cursors to the end and returns each item's `id` field, page by page.
 async fn walk(bazaar: &Bazaar, path: &str, limit: Option<usize>, id: &str) -> Vec<Vec<Value>> {
     let cursor = if path.contains("order=desc") { "before" } else { "after" };
     let mut url: reqwest::Url = format!("http://{}{path}", bazaar.public).parse().unwrap();
@@ -41,7 +41,7 @@ async fn walk(bazaar: &Bazaar, path: &str, limit: Option<usize>, id: &str) -> Ve
     panic!("{path} has no last page");
 }
 
-/// Splits `items` into full pages and the rest.
+/// Splits `items` into full pages and a remainder.
 fn full_pages(items: &[Value], size: usize) -> Vec<Vec<Value>> {
     items.chunks(size).map(<[Value]>::to_vec).collect()
 }
@@ -118,7 +118,7 @@ async fn pages_of_events_have_every_match_even_after_an_empty_page() {
 #[tokio::test]
 async fn pages_of_holds_have_every_match_even_after_a_short_or_an_empty_page() {
     let bazaar = bazaar().await;
-    // The first hold fills a page by itself. Only the last two belong to alice.
+    // The first hold fills a whole page. Only the last two belong to alice.
     for id in 1..=MANY {
         let owner = if id < MANY - 1 { "bob" } else { "alice" };
         let lines = if id == 1 { BASKET_LINES_MAX } else { 1 };
@@ -171,7 +171,7 @@ async fn the_catalog_and_the_leader_both_give_every_stock_in_pages_and_as_one_li
     for catalog_is_current in [true, false] {
         let bazaar = bazaar().await;
         bazaar.shared.world().catalog_is_current = catalog_is_current;
-        // With the three stocks of the fakes, the last of the largest pages has one stock.
+        // With the fakes' three stocks, the last page has one stock at the maximum page size.
         bazaar.shared.world().add_stocks(2 * PAGE_STOCKS_MAX - 2);
         let names: Vec<Value> = bazaar.shared.world().stocks.keys().map(|name| json!(name)).collect();
         for (limit, size) in [(None, PAGE_STOCKS_DEFAULT), (Some(PAGE_STOCKS_MAX), PAGE_STOCKS_MAX)] {
@@ -187,7 +187,7 @@ async fn the_catalog_and_the_leader_both_give_every_stock_in_pages_and_as_one_li
     }
 }
 
-/// Before each page of stocks but the first, changes, removes and lists a stock that belongs into an earlier page.
+/// Before each page except the first, changes, removes and lists a stock that belongs on an earlier page.
 fn change_earlier_pages(world: &mut World, query: &Query) {
     let pages = world.queries.iter().filter(|query| matches!(query, Query::Stocks(_))).count();
     if matches!(query, Query::Stocks(_)) && pages > 0 {

@@ -1,4 +1,4 @@
-//! Every public route, and every field that needs a permission of its own, against every kind of sender.
+//! Tests every public route, and every field that needs a separate permission, against every kind of sender.
 
 use std::fs;
 
@@ -18,7 +18,7 @@ use crate::{
     fakes::{Bazaar, bazaar, bazaar_with, send},
 };
 
-/// A token, whose text is also its name.
+/// A token whose value is also its name.
 #[derive(Debug, Clone, Copy)]
 struct Token {
     name: &'static str,
@@ -52,7 +52,7 @@ enum Sender {
     With(Token),
 }
 
-/// What a request needs. The frontend checks the needs of a request in the order in which its case lists them.
+/// A permission that a request requires. The frontend checks them in the order listed in the test case.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Need {
     Read,
@@ -60,15 +60,15 @@ enum Need {
     /// The request changes an existing basket or order.
     TradeOrAdmin,
     Manage,
-    /// The body has the field `price`.
+    /// The body has a `price` field.
     Price,
-    /// The request names the account `bob`.
+    /// The request specifies the account `bob`.
     Bob,
-    /// The request has the parameter `token`.
+    /// The request has a `token` parameter.
     TokenParameter,
 }
 
-/// The status, the kind and the message of a refusal.
+/// The status, kind and message of a rejection.
 type Refusal = (u16, &'static str, String);
 
 impl Sender {
@@ -84,7 +84,7 @@ impl Sender {
         if let Self::With(token) = self { token.account } else { None }
     }
 
-    /// How the frontend must refuse this sender a request with this need, or `None` if it must not.
+    /// The expected rejection for this sender and requirement, or `None` if the request is allowed.
     fn refusal(self, need: Need) -> Option<Refusal> {
         let unauthenticated = |message: &str| Some((401, "unauthenticated", message.to_owned()));
         let forbidden = |message: &str| Some((403, "forbidden", message.to_owned()));
@@ -145,7 +145,7 @@ fn reads() -> Vec<Case> {
     cases.flat_map(each).collect()
 }
 
-/// A line or a trade, with the fields `more`.
+/// A line or a trade, with the extra fields in `more`.
 fn line(more: &str) -> String {
     format!(r#"{{"name":"GameStart","type":"buy","quantity":1{more}}}"#)
 }
@@ -211,7 +211,7 @@ async fn with_tokens(more: &str) -> (Bazaar, TempDir) {
     (bazaar_with(&format!("[auth]\ntokens = \"{}\"\n{more}", file.display())).await, directory)
 }
 
-/// Sends the request of `case`, and checks the response and what has reached the leader.
+/// Sends the request for `case`, then checks the response and what reached the leader.
 async fn check(bazaar: &Bazaar, sender: Sender, case: &Case) {
     let Case { method, path, body, needs, status } = case;
     let what = format!("{method} {path} {body:.200} from {sender:?}");
@@ -236,7 +236,7 @@ async fn check(bazaar: &Bazaar, sender: Sender, case: &Case) {
     }
 }
 
-/// The leader decides whose baskets and orders a request may change, so it must learn exactly who has sent it.
+/// The leader decides whose baskets and orders a request may change, so it must know exactly who sent it.
 fn check_identity(operation: &Operation, sender: Sender, case: &Case) {
     let what = format!("{operation:?} from {sender:?}");
     let name = if let Sender::With(token) = sender { Some(token.name) } else { None };
@@ -266,7 +266,7 @@ async fn every_route_and_field_is_open_to_exactly_the_senders_with_its_permissio
         (&readable, Sender::Stranger),
     ];
     senders.extend(TOKENS.map(|token| (&guarded, Sender::With(token))));
-    // The reads come first, because they expect that there is no order yet.
+    // The reads run first, because they assume that no order exists yet.
     for case in reads().iter().chain(&writes()) {
         for (bazaar, sender) in &senders {
             check(bazaar, *sender, case).await;
@@ -398,7 +398,7 @@ async fn events_name_another_token_only_to_a_sender_that_sees_all_accounts() {
         for path in ["/events", "/events/stream?after=0"] {
             let request = bazaar.client.get(format!("http://{}{path}", bazaar.public)).bearer_auth(token);
             let mut response = request.timeout(bazaar_test_support::wait::WAIT_MAX).send().await.unwrap();
-            // Both the page and the event end with a line break.
+            // Both the page and the event end with a newline.
             let mut text = String::new();
             while !(text.contains("GameStart") && text.ends_with('\n')) {
                 text += &String::from_utf8_lossy(&response.chunk().await.unwrap().expect("the event arrives"));

@@ -57,7 +57,7 @@ async fn a_waiting_trade_does_not_take_its_version_into_the_next_cluster() {
             world.stocks = stocks;
             world.lost_answers = 0;
         };
-        // The real process ends, and with it the request.
+        // The real process exits, which aborts the request.
         tokio::select! {
             answer = buy(&bazaar, "k", tag) => panic!("{}", answer.text),
             () = replace => {}
@@ -93,7 +93,7 @@ async fn versions_in_a_batch_must_name_the_restored_cluster() {
 #[tokio::test]
 async fn every_old_version_in_the_largest_batch_is_rejected_unless_the_backup_has_its_trade() {
     const KEPT_EVERY: usize = 101;
-    // The versions of the lost trades are right in the restored cluster too, so only the frontend can stop them.
+    // The lost trades' versions also match in the restored cluster, so only the frontend can stop them.
     let trade = |index: usize| {
         let (name, version) =
             if index.is_multiple_of(KEPT_EVERY) { ("BoarCo", index / KEPT_EVERY + 1) } else { ("GameStart", 1) };
@@ -159,11 +159,11 @@ async fn an_old_version_is_noticed_behind_a_trade_without_one() {
     assert!(answer["data"][1]["error"]["message"].as_str().is_some_and(|text| text.contains(RESTORED)), "{answer}");
 }
 
-/// The same number may now belong to the order of another customer.
+/// The same number may now belong to another customer's order.
 #[tokio::test]
 async fn an_order_number_of_another_cluster_is_returned_only_if_that_repeats_a_result_from_the_backup() {
     let bazaar = bazaar().await;
-    // The fake leader repeats the stored result of a key for any operation.
+    // The fake leader replays a key's stored result for any operation.
     bazaar.post_keyed("kept", TRADE).await;
     let bazaar = bazaar.restore(1).await;
     let give_back = async |key: &str, cluster: &str| {

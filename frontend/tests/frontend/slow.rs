@@ -34,7 +34,7 @@ async fn a_trade_with_a_slow_body_is_408_and_not_executed() {
         String::from_utf8_lossy(&answer).into_owned()
     };
     let answer = tokio::time::timeout(TIMEOUT, answered).await.expect("an answer");
-    assert!(answer.starts_with("HTTP/1.1 408 ") && answer.contains("request body arrives too slowly"), "{answer}");
+    assert!(answer.starts_with("HTTP/1.1 408 ") && answer.contains("request body is arriving too slowly"), "{answer}");
     assert!(bazaar.shared.world().requests.is_empty());
 }
 

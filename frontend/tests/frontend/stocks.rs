@@ -133,7 +133,7 @@ async fn with_stale_ok_lookups_return_old_values_while_the_catalog_has_no_lease(
     assert_eq!((stale.status, stale.header("x-consistency")), (200, "stale"));
     let legacy = bazaar.get("/stocks?stock_name=BoarCo").await;
     assert_eq!((legacy.status, legacy.header("x-consistency")), (200, "stale"));
-    // An old copy can lack a listed stock, so this is the leader's response.
+    // A stale copy may be missing a listed stock, so this is the leader's response.
     let unknown = bazaar.get("/stocks/NotInAnOldCopy").await;
     assert_eq!(
         (unknown.status, unknown.kind().as_str(), unknown.header("x-consistency")),
@@ -186,7 +186,7 @@ async fn the_request_id_is_sent_to_the_catalog_and_returned() {
     assert_eq!(bazaar.shared.world().ids, ["id-7"]);
 }
 
-/// Starts `count` lookups of the same stock, and waits until the first one has reached the catalog.
+/// Starts `count` lookups of the same stock and waits for the first to reach the catalog.
 async fn lookups(bazaar: &Bazaar, count: usize) -> Vec<tokio::task::JoinHandle<String>> {
     let url = format!("http://{}/stocks/GameStart", bazaar.public);
     let tasks = (0..count).map(|_| {

@@ -18,7 +18,7 @@ const SENT: &str = "bazaar_frontend_stream_events_total";
 pub(crate) struct Follower {
     response: reqwest::Response,
     text: String,
-    /// How many bytes of `text` were returned already.
+    /// The number of bytes of `text` already returned.
     read: usize,
 }
 
@@ -40,9 +40,9 @@ impl Follower {
         Self { response, text: String::new(), read: 0 }
     }
 
-    /// The next order or other event. Skips comments and the event `start`.
+    /// The next order or other event. Skips comments and the `start` event.
     async fn next(&mut self) -> Event {
-        // Comments keep coming if the stream has skipped the event, so only a limit on the whole wait ends the test.
+        // Comments keep arriving if the stream skipped the event, so the test needs an overall timeout.
         let next = async {
             loop {
                 let block = self.block().await;
@@ -80,7 +80,7 @@ impl Follower {
         numbers
     }
 
-    /// Checks that exactly these numbers come next. Fails at the first other one, instead of waiting for the rest.
+    /// Checks that exactly these numbers come next. Fails on the first mismatch without waiting for the rest.
     async fn expect(&mut self, numbers: Vec<u64>, what: &str) {
         for number in numbers {
             assert_eq!(self.next().await.id, number, "{what}");
@@ -94,7 +94,7 @@ fn event(block: &str) -> Event {
     let id = id.strip_prefix("id: ").unwrap().split_once('@').expect("the id names the cluster").0.parse().unwrap();
     let data: Value = serde_json::from_str(data.strip_prefix("data: ").unwrap()).unwrap();
     assert_eq!(data["number"], id);
-    // In a stream of orders, `type` is the side of the trade.
+    // In an order stream, `type` is the side of the trade.
     let kind = data["type"].as_str().filter(|kind| !["buy", "sell"].contains(kind)).unwrap_or("order");
     assert_eq!(event, format!("event: {kind}"));
     Event { id, data }
@@ -163,9 +163,9 @@ async fn after_a_restore_every_stream_sends_a_reset_and_all_orders() {
     assert_eq!(reopen(&bazaar, "5@restored-1").await.numbers(1).await, [6]);
     assert_eq!(Follower::open(&bazaar, "?after=5@restored-1").await.numbers(1).await, [6]);
     assert_eq!(reopen(&bazaar, "0").await.numbers(1).await, [1]);
-    // A number without a cluster may be from before the restore.
-    reopen(&bazaar, "5").await.expect_reset("cursor 5 names no cluster").await;
-    Follower::open(&bazaar, "?after=5").await.expect_reset("cursor 5 names no cluster").await;
+    // A number without a cluster may predate the restore.
+    reopen(&bazaar, "5").await.expect_reset("cursor 5 has no cluster id").await;
+    Follower::open(&bazaar, "?after=5").await.expect_reset("cursor 5 has no cluster id").await;
     Follower::open(&bazaar, "?after=5@bazaar-1").await.expect_reset("restored from a backup or replaced").await;
 }
 
@@ -196,8 +196,8 @@ async fn orders_from_other_frontends_are_streamed() {
     assert_eq!(follower.next().await.data["key"], "elsewhere");
 }
 
-/// Each way in which a stream reads old items: its path, whether it follows one account, and whether the leader's order
-/// index is usable.
+/// The ways a stream can catch up: its path, whether it follows one account, and whether the leader's order index is
+/// usable.
 const WAYS: [(&str, bool, bool); 5] = [
     ("/orders/stream", false, true),
     ("/orders/stream", true, true),
@@ -206,7 +206,7 @@ const WAYS: [(&str, bool, bool); 5] = [
     ("/events/stream", true, true),
 ];
 
-/// A stream, and what it must send.
+/// A stream and its expected output.
 struct Checked {
     follower: Follower,
     way: (&'static str, bool, bool),
@@ -229,13 +229,13 @@ impl Checked {
         let what = format!("{:?}", self.way);
         let mut rest = self.expected_after(bazaar, add);
         self.follower.expect(vec![rest.remove(0)], &what).await;
-        // One more order, while the stream is busy. A stream that skips or repeats its last items then sends a wrong
-        // number, so the test fails at once and not at a timeout.
+        // Add one more order while the stream is busy. A stream that skips or duplicates its last items then sends the
+        // wrong number, so the test fails immediately instead of timing out.
         rest.extend(self.expected_after(bazaar, |world| world.add_order("BoarCo", "alice")));
         self.follower.expect(rest, &what).await;
     }
 
-    /// Calls `add`, and returns the numbers that the stream must send and that were not returned before.
+    /// Calls `add` and returns the expected numbers that were not returned before.
     fn expected_after(&mut self, bazaar: &Bazaar, add: impl FnOnce(&mut World)) -> Vec<u64> {
         let (path, is_filtered, _) = self.way;
         let filter = AccountFilter::from(is_filtered.then(|| AccountId::new("alice").unwrap()));
@@ -291,7 +291,7 @@ async fn a_client_that_is_up_to_date_gets_all_of_a_burst_even_if_that_overflows_
         stream.gets_all_after(&bazaar, |world| world.add_history(3)).await;
         // The poller needs several pages for this burst, and the stream several chunks for each page.
         stream.gets_all_after(&bazaar, |world| world.add_history(2 * PAGE_ORDERS_MAX + 1)).await;
-        // This burst is one page for the poller. Its large holds push its orders out of the buffer at once.
+        // This burst is one page for the poller. Its large holds immediately evict its orders from the buffer.
         let pages_before = catch_up_pages(&bazaar);
         let overflow = |world: &mut World| {
             world.add_history(PAGE_ORDERS_MAX * 4 / 5);
@@ -354,13 +354,13 @@ async fn without_streams_no_orders_are_read() {
     assert_eq!(bazaar.shared.world().queries.len(), 0);
     drop(Follower::open(&bazaar, "").await);
     assert_ne!(bazaar.shared.world().queries.len(), 0);
-    // Under `cargo test`, this also waits for the streams of other tests.
+    // Under `cargo test`, this also waits for other tests' streams.
     let is_gone = || async { (metric(&bazaar, OPEN).await == 0).then_some(()) };
     wait_until("the stream has ended", is_gone).await.unwrap();
     // Earlier reads are served before this one.
     assert_eq!(bazaar.get("/orders/1").await.status, 200);
     let before = bazaar.shared.world().queries.len();
-    // A new order does not cause a read without a stream.
+    // With no stream open, a new order does not trigger a read.
     trade(&bazaar, 1).await;
     assert_eq!(bazaar.get("/orders/4").await.status, 200);
     assert_eq!(bazaar.shared.world().queries.len(), before + 1, "only the order that was asked for");
@@ -371,7 +371,7 @@ fn frequent_keep_alive() -> Options {
     Options { keep_alive_every: Duration::from_millis(20), ..options() }
 }
 
-/// All frontends of this process share the metrics. The value is exact if each test runs in its own process.
+/// All frontends in this process share the metrics. The value is exact if each test runs in its own process.
 async fn metric(bazaar: &Bazaar, name: &str) -> u64 {
     let metrics = send(bazaar.client.get(format!("http://{}/metrics", bazaar.admin))).await.text;
     let value = metrics.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
@@ -408,7 +408,7 @@ async fn streams_end_when_the_frontend_stops() {
     let bazaar = bazaar().await;
     let mut reading = Follower::open(&bazaar, "").await;
     let stopping = tokio::spawn(bazaar.stop());
-    // The stream must end properly, not with an error.
+    // The stream must end cleanly.
     let ending = async { while reading.response.chunk().await.unwrap().is_some() {} };
     timeout(WAIT_MAX, ending).await.expect("the end in time");
     stopping.await.unwrap();

@@ -1,4 +1,4 @@
-//! Tokens: permissions, and idempotency keys of different clients.
+//! Token permissions and per-client idempotency keys.
 
 use std::{fs, time::Duration};
 
@@ -110,7 +110,7 @@ async fn streams_end_when_their_token_is_revoked() {
         let url = format!("http://{}{path}", bazaar.public);
         let mut stream = bazaar.client.get(&url).bearer_auth("page").send().await.unwrap();
         assert_eq!(stream.status(), 200);
-        // Some chunks later, the stream is past its start.
+        // A few chunks later, the stream is past its start.
         for _ in 0..5 {
             timeout(TIMEOUT, stream.chunk()).await.expect("a chunk in time").unwrap().expect("the stream continues");
         }
@@ -123,7 +123,7 @@ async fn streams_end_when_their_token_is_revoked() {
     }
 }
 
-/// A busy stream sends no comments, so it must check the token before its orders too.
+/// A busy stream sends no comments, so it must also check the token before sending orders.
 #[tokio::test]
 async fn a_stream_sends_no_order_after_its_token_is_revoked_or_bound_to_another_account() {
     let options = Options { keep_alive_every: Duration::from_secs(3_600), ..Options::default() };

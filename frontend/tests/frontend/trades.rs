@@ -161,7 +161,7 @@ async fn a_trade_is_executed_after_its_client_has_disconnected() {
         answer = bazaar.post("/orders", BUY_3) => panic!("{}", answer.text),
         () = bazaar.until("the first attempt", |world| !world.refused_keys.is_empty()) => {}
     }
-    // Dropping the request has closed its connection. The frontend sees that before it sees this new connection.
+    // Dropping the request closed its connection. The frontend sees that before it sees this new connection.
     bazaar.get("/livez").await;
     bazaar.shared.world().is_overloaded = false;
     bazaar.until("the trade", |world| world.orders.len() == 1).await;

@@ -37,12 +37,12 @@ impl Stream {
                 }
             }
             let chunk = tokio::time::timeout(WAIT_MAX, self.answer.chunk()).await.expect("an event in time");
-            // The stream must end properly, not with an error.
+            // The stream must end cleanly.
             self.unread.extend_from_slice(&chunk.unwrap()?);
         }
     }
 
-    /// Reads until a message fulfils the condition.
+    /// Reads until a message satisfies the condition.
     async fn until(&mut self, holds: impl Fn(&Value) -> bool) {
         while !holds(&self.next().await.expect("the stream continues")) {}
     }
@@ -55,7 +55,7 @@ fn is_state(message: &Value, what: &str) -> bool {
 #[tokio::test]
 async fn the_dashboard_works_without_scripts_and_allows_no_external_content() {
     let bazaar = bazaar().await;
-    // After a stall of the machine, the dashboard shows the replicas as unreachable until its next update.
+    // After a machine stall, the dashboard shows the replicas as unreachable until its next update.
     let with_leader = || async { Some(bazaar.get("/ui").await).filter(|page| page.text.contains("replica 2 leads")) };
     let page = wait_until("the dashboard shows the leader", with_leader).await.unwrap();
     assert_eq!((page.status, page.header("content-type")), (200, "text/html; charset=utf-8"));
@@ -94,7 +94,7 @@ async fn the_dashboard_works_without_scripts_and_allows_no_external_content() {
 async fn a_stream_begins_with_all_parts_and_continues_with_changes() {
     let bazaar = bazaar().await;
     let mut stream = Stream::open(&bazaar).await;
-    // After a stall of the machine, only a later update shows the leader.
+    // After a machine stall, only a later update shows the leader.
     let mut has_leader = false;
     let mut has_traffic = false;
     while !(has_leader && has_traffic) {
@@ -213,8 +213,8 @@ async fn playground_commands_need_the_token_and_the_dashboards_origin() {
     let own = format!("http://{}", bazaar.public);
     let kill = || json!({ "verb": "kill", "name": "1" });
     for (token, origin, reason) in [
-        ("", own.as_str(), "missing or wrong token"),
-        (&TOKEN[1..], &own, "missing or wrong token"),
+        ("", own.as_str(), "missing or invalid token"),
+        (&TOKEN[1..], &own, "missing or invalid token"),
         (TOKEN, "http://evil.example", OTHER_WEBSITE),
     ] {
         command(&bazaar, token, origin, kill()).await.assert_error(403, "forbidden", reason);
@@ -253,7 +253,7 @@ async fn a_command_continues_after_its_browser_has_disconnected() {
         .unwrap();
     asking.abort();
     assert!(asking.await.unwrap_err().is_cancelled());
-    // The connection is closed now or soon, but the command is still running.
+    // The connection is closed or about to close, but the command is still running.
     for _ in 0..3 {
         let refused = command(&bazaar, TOKEN, &own, kill("1")).await;
         refused.assert_error(503, "overloaded", "another command is running");

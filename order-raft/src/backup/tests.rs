@@ -1,4 +1,4 @@
-//! Tests of restoring a cluster from a backup.
+//! Tests restoring a cluster from a backup.
 
 use std::{
     fs::{self, File},

@@ -215,7 +215,7 @@ async fn digest(
     let db = admin.state.flush_db().map_err(store_failed)?;
     let found = offload(move || db.digest_at(number)).await.map_err(store_failed)?;
     let digest = found.ok_or_else(|| {
-        let text = format!("there is no order {number}; this replica has {} orders", totals.orders);
+        let text = format!("order {number} not found; this replica has {} orders", totals.orders);
         ApiFailure::new(ErrorKind::OrderNotFound, text)
     })?;
     Ok(JsonResponse(Data { data: DigestView { number, digest: digest.to_string(), orders: totals.orders } }))
@@ -361,7 +361,7 @@ async fn rejoin(
     Json(request): Json<RejoinRequest, ADMIN_BODY_BYTES_MAX>,
 ) -> Result<JsonResponse<RejoinReply>, ApiFailure> {
     admin.node.admit()?;
-    requester.log(format_args!("take replica {} back after its repair", request.replica()));
+    requester.log(format_args!("readmit replica {} after its repair", request.replica()));
     Ok(JsonResponse(admin.node.readmit(request).await?))
 }
 

@@ -180,7 +180,7 @@ impl LinkedClient {
             return Err(ApiError::new(ErrorKind::Forbidden, format!("{} may not read over this link", self.who)));
         }
         if queries.iter().map(Query::items_max).fold(0, usize::saturating_add) > READS_ORDERS_MAX {
-            return Err(ApiError::invalid(format!("ask for at most {READS_ORDERS_MAX} orders at a time")));
+            return Err(ApiError::invalid(format!("request at most {READS_ORDERS_MAX} orders at a time")));
         }
         self.node.read(queries).await
     }

@@ -196,7 +196,7 @@ fn check_versions(node: &Node, named: Option<&str>) -> Result<(), ApiError> {
     if is_own(named, Some(own)) {
         return Ok(());
     }
-    let message = format!("the required version does not name cluster {own}; send the same trade to a frontend");
+    let message = format!("the required version does not specify cluster {own}; send the same trade to a frontend");
     Err(ApiError::new(ErrorKind::WrongCluster, message))
 }
 

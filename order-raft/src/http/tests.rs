@@ -1,4 +1,4 @@
-//! The limits and refusals of the routes and links, on a real leader.
+//! Tests route and link limits and rejections against a real leader.
 
 use bazaar_protocol::{
     ApiError, ErrorKind,
@@ -64,7 +64,7 @@ async fn link(cluster: &Cluster, from: Identity) -> Link<ToReplica, StatusReport
 async fn pages_of_the_log_have_every_entry_once() {
     let cluster = Cluster::start(0).await;
     let written = cluster.write_entries(LOG_ENTRIES_MAX as u64 + 1).await;
-    // These entries were applied in several batches, and each writer has got the decision about its own.
+    // These entries were applied in several batches, and each writer received the decision for its own entry.
     let first = written.iter().map(|entry| entry.log_index).min().unwrap();
     for entry in &written {
         assert_eq!(order_numbers(&entry.decisions), [entry.log_index - first + 1]);
@@ -125,7 +125,7 @@ async fn the_largest_calls_are_answered_in_full_and_larger_ones_are_refused() {
     };
     let most = READS_ORDERS_MAX as u64;
     assert_eq!(read(most).await, Ok(Vec::from_iter(1..=most)));
-    assert_eq!(read(most + 1).await, invalid(format!("ask for at most {most} orders at a time")));
+    assert_eq!(read(most + 1).await, invalid(format!("request at most {most} orders at a time")));
 }
 
 #[tokio::test]
@@ -139,7 +139,7 @@ async fn calls_beyond_the_limit_of_a_link_wait_and_are_answered_later() {
         // The link closes if its own queue overflows, so let it write.
         tokio::task::yield_now().await;
     }
-    // No call ends before its release, so the last one is still unread.
+    // No call completes before its release, so the last one is still unread.
     wait_until("the limit is reached", || cluster.state.totals().orders >= most).await;
     // If it had been read, its entry would be applied before this one.
     cluster.write(Vec::new()).await;
@@ -170,7 +170,7 @@ async fn a_state_of_many_chunks_arrives_whole_as_a_backup_and_for_a_repair() {
     assert!(has_all_rows(&corrupt.path().join(REPLACEMENT_DIRECTORY)));
 }
 
-/// Only frontends check the tokens of those who trade.
+/// Only frontends check traders' tokens.
 #[tokio::test]
 async fn the_catalog_submits_no_trade_even_among_listings() {
     let cluster = Cluster::start(0).await;
@@ -201,7 +201,7 @@ async fn only_a_frontend_reads_over_its_link() {
     }
 }
 
-/// After a restore, a version from the old cluster can stand for another price.
+/// After a restore, a version from the old cluster can refer to a different price.
 #[tokio::test]
 async fn a_batch_is_refused_if_any_trade_requires_a_version_without_naming_the_cluster() {
     let cluster = Cluster::start(0).await;
@@ -214,7 +214,7 @@ async fn a_batch_is_refused_if_any_trade_requires_a_version_without_naming_the_c
         let result = caller.post_json::<Value>(&url, &json!({"orders": orders}), WAIT_MAX).await;
         let Err(CallError::Api(error)) = result else { panic!("{orders}: {result:?}") };
         assert_eq!(error.kind, ErrorKind::WrongCluster);
-        assert!(error.message.contains("the required version does not name cluster"), "{error}");
+        assert!(error.message.contains("the required version does not specify cluster"), "{error}");
     }
     assert_eq!(cluster.state.totals().orders, 0);
     let named = caller.post(&url).header(headers::CLUSTER_ID, CLUSTER).json(&json!({"orders": [versioned, plain]}));
@@ -229,7 +229,7 @@ async fn refused(request: reqwest::RequestBuilder, kind: ErrorKind, reason: &str
     error["outcome"].take()
 }
 
-/// After a restore, the new cluster has the addresses of the old one. A trade may have succeeded there.
+/// A restored cluster reuses the old cluster's addresses. A trade may have succeeded on the old one.
 #[tokio::test]
 async fn requests_and_versions_of_another_cluster_are_refused_and_say_nothing_about_their_keys() {
     let cluster = Cluster::start(0).await;
@@ -248,7 +248,7 @@ async fn requests_and_versions_of_another_cluster_are_refused_and_say_nothing_ab
     }
     for tag in ["\"1\"", "\"1@old\""] {
         let request = one().header("if-match", tag);
-        assert_eq!(refused(request, ErrorKind::WrongCluster, "version does not name cluster").await, unknown);
+        assert_eq!(refused(request, ErrorKind::WrongCluster, "version does not specify cluster").await, unknown);
     }
     assert_eq!(cluster.state.totals().orders, 0);
     let own = one().header(headers::CLUSTER_ID, CLUSTER).header("if-match", format!("\"1@{CLUSTER}\""));

@@ -132,7 +132,7 @@ mod tests {
 
     const SECOND: RaftId = RaftId { replica: 2, incarnation: 0 };
 
-    /// The time at which no frontend has been heard for so long. A transfer starts the silence over.
+    /// The time at which all frontends have been silent for this long. A transfer resets the timer.
     fn silent_for(frontends: &Frontends, seconds: u64) -> Instant {
         frontends.state.lock().heard + Duration::from_secs(seconds)
     }

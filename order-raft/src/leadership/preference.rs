@@ -121,7 +121,7 @@ mod tests {
 
     const THIRD: RaftId = RaftId { replica: 3, incarnation: 0 };
 
-    /// The seconds in which a leader with these times, in milliseconds, transfers leadership.
+    /// The seconds at which a leader with these latencies (in milliseconds) transfers leadership.
     fn moves(own: u64, theirs: u64, lateness: u64) -> Vec<u64> {
         let [own, theirs, lateness] = [own, theirs, lateness].map(Duration::from_millis);
         let mut placement = Placement { lateness, ..Placement::default() };

@@ -56,7 +56,7 @@ pub fn check_step(identity: &Identity, step: &BootstrapStep) -> Result<Action, A
     // The plan names an earlier data directory of this replica. The cluster may have started with that one, and this
     // directory knows neither its votes nor its entries (ADR 0008).
     if !plan.names(id, identity.incarnation) {
-        return conflict("has a new data directory since the bootstrap began");
+        return conflict("has a new data directory since the bootstrap started");
     }
     match (&identity.bootstrap_plan, step) {
         // Two runs of `bazaar init` are racing. Each needs all members, and a member agrees to one plan only, so at
@@ -187,7 +187,7 @@ mod tests {
         let own = plan("c", [11, replica_2(&before).incarnation, 13]);
         let wiped = replica_2(&after);
         for step in [BootstrapStep::Prepare(own.clone()), BootstrapStep::Begin(own)] {
-            assert_eq!(check_step(&wiped, &step), conflict("has a new data directory since the bootstrap began"));
+            assert_eq!(check_step(&wiped, &step), conflict("has a new data directory since the bootstrap started"));
         }
     }
 

@@ -63,7 +63,7 @@ impl Identity {
                     });
                     ensure!(
                         is_confirmed,
-                        Fault::corrupt(format!("{} does not name the owner of the Raft log", file.display()))
+                        Fault::corrupt(format!("{} does not identify the Raft log's owner", file.display()))
                     );
                     return Err(mismatch);
                 }
@@ -72,7 +72,7 @@ impl Identity {
                 // another cluster.
                 if found.cluster_id.is_none() && data.join(LOG_DIRECTORY).exists() {
                     bail!(Fault::corrupt(format!(
-                        "{} names no cluster, but the replica has a Raft log",
+                        "{} has no cluster id, but the replica has a Raft log",
                         file.display()
                     )));
                 }

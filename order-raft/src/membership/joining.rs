@@ -44,7 +44,7 @@ pub(crate) async fn ask_leader(caller: &Caller, config: &ClusterConfig, request:
         replies.push(caller.post_json(url, &request, ASK_TIMEOUT));
     }
     let mut obstacle =
-        "the repair waits until the other replicas have a leader and a quorum; start them, or use 'bazaar \
+        "the repair is blocked until the other replicas have a leader and a quorum; start them, or use 'bazaar \
                         recover' if most replicas are permanently lost"
             .to_owned();
     while let Some(reply) = replies.next().await {

@@ -207,7 +207,7 @@ pub fn append_item(response: Response, previous: Option<LogId>, last: Option<Log
     if fits {
         Ok(response)
     } else {
-        Err(NetworkError::from_string("the peer's reply names the wrong log entry").into())
+        Err(NetworkError::from_string("the peer's reply refers to the wrong log entry").into())
     }
 }
 

@@ -291,7 +291,7 @@ impl<P: RaftPeer> Server<P> {
     /// missing the entry too, which violates Leader Completeness (Raft paper, section 5.4.3).
     fn forgotten(&self, entry: LogId, leader: RaftId) {
         (self.on_forgotten)(Fault::corrupt(format!(
-            "its log is missing entry {}, which it has acknowledged to replica {}: the data directory is an old copy, \
+            "its log is missing entry {}, which it acknowledged to replica {}: the data directory is an old copy, \
              or the disk has lost writes",
             entry.index, leader.replica
         )));

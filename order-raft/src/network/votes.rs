@@ -100,7 +100,7 @@ mod tests {
         types::{RaftId, Vote},
     };
 
-    /// Replica 2 asks for term 5. Its log ends at index 9.
+    /// Replica 2 requests a vote for term 5. Its log ends at index 9.
     fn request() -> VoteRequest<TypeConfig> {
         VoteRequest::new(Vote::new(5, RaftId::initial(2)), Some(log_id(4, 9)))
     }

@@ -61,7 +61,7 @@ async fn compare_with_voters(node: &Node) {
             &summary.position.membership,
             &node.peers.ports,
         ) {
-            node.log.fail(Fault::corrupt("its data directory is an old copy, from before it was replaced"));
+            node.log.fail(Fault::corrupt("its data directory is an old copy that predates its replacement"));
         }
         // An error can be ignored here, because the store records its own failed reads.
         let _ = compare(node, id, summary).await;
@@ -74,8 +74,7 @@ async fn compare_with_voters(node: &Node) {
     if others.len() > voters.len() / 2 {
         let orders = node.state.totals().orders;
         let others = others.join(", ");
-        let message =
-            format!("its orders differ from those of the majority (replicas {others}); it has {orders} orders");
+        let message = format!("its orders differ from the majority's (replicas {others}); it has {orders} orders");
         node.state.fail(Fault::new(FaultKind::Diverged, message));
     }
 }
@@ -102,7 +101,7 @@ async fn compare(node: &Node, id: RaftId, newest: Summary) -> Result<(), Fault> 
         return Ok(());
     };
     if differs && !peer.differs {
-        tracing::error!("the orders of this replica and of replica {} differ", id.replica);
+        tracing::error!("this replica's orders differ from replica {}'s", id.replica);
     }
     peer.differs = differs;
     Ok(())

@@ -73,7 +73,7 @@ impl Node {
     /// Why this replica is not a reliable follower; `None` if it is.
     pub(crate) fn why_not_following(&self) -> Option<String> {
         if self.rejoins && self.status().role == Role::Learner {
-            Some("it is being repaired, and has no vote yet".into())
+            Some("it is being repaired and cannot vote yet".into())
         } else if !self.hears_leader() {
             Some(self.why_no_leader())
         } else if self.log.unsynced_for() > STALL_MAX {
@@ -81,10 +81,10 @@ impl Node {
         } else if self.condition.keeps_up() {
             None
         } else if self.condition.lacks_committed_entries() {
-            Some("it lacks entries that the leader has committed; if this persists, check its disk and network".into())
+            Some("it is missing committed entries; if this persists, check its disk and network".into())
         } else {
             // With long timeouts, a leader can be silent for many seconds before it counts as lost.
-            Some("it has had no recent heartbeat from the leader".into())
+            Some("it has not received a recent heartbeat from the leader".into())
         }
     }
 
@@ -132,16 +132,16 @@ impl Node {
         }
         if self.is_corrupt() {
             let obstacle = self.condition.repair_obstacle.get(&()).map(|why| format!(": {why}")).unwrap_or_default();
-            add(own, format!("replica {own} has corrupt data, and votes until it is repaired{obstacle}"));
+            add(own, format!("replica {own} has corrupt data but keeps voting until it is repaired{obstacle}"));
         }
         if self.condition.is_full() {
-            add(own, format!("the disk of replica {own} is full"));
+            add(own, format!("replica {own}'s disk is full"));
         }
         if let Some(problem) = self.state.snapshot_problem() {
             add(own, format!("replica {own} cannot create a snapshot: {problem}"));
         }
         if self.log.unsynced_for() > STALL_MAX {
-            add(own, format!("the disk of replica {own} is not completing writes"));
+            add(own, format!("replica {own}'s disk is not completing writes"));
         }
         for (&id, record) in self.comparisons.lock().iter() {
             let replica = id.replica;

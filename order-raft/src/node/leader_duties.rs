@@ -132,7 +132,7 @@ async fn transfer_to_reachable(node: &Node, report: &RaftMetrics) {
         && node.why_not_working(report, to).is_none()
     {
         // A failure is recorded as an event, and the frontend retries.
-        let _ = node.transfer_to(to, "no frontend reaches the leader, but one reaches that replica").await;
+        let _ = node.transfer_to(to, "no frontend can reach the leader, but one can reach that replica").await;
     }
 }
 

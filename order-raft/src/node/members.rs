@@ -103,10 +103,10 @@ impl Node {
         if followers.lacks_for(matched, Instant::now()) > STALL_MAX {
             let refusal = self.peers.refusal(member);
             refusal.or_else(|| {
-                Some(format!("replica {} has not stored what replica {} sent it", member.replica, self.id()))
+                Some(format!("replica {} has not stored the entries from replica {}", member.replica, self.id()))
             })
         } else if followers.is_silent(member) && !self.answered_recently(report, member) {
-            Some(format!("replica {} gets no timely response from replica {}", self.id(), member.replica))
+            Some(format!("replica {} is not getting timely responses from replica {}", self.id(), member.replica))
         } else {
             None
         }
@@ -126,7 +126,7 @@ impl Node {
             self.peers.get(member).status().is_some_and(|status| status.is_full())
         };
         if is_full {
-            return Some(format!("the disk of replica {} is full", member.replica));
+            return Some(format!("replica {}'s disk is full", member.replica));
         }
         self.why_stalled(report, member)
     }
@@ -355,7 +355,10 @@ impl Node {
             return Ok(());
         }
         let reasons: String = problems.values().flat_map(|problem| ["; ", problem]).collect();
-        Err(conflict(format!("only {working} of {} voters would work, which is not a majority{reasons}", voters.len())))
+        Err(conflict(format!(
+            "only {working} of {} voters would be healthy, which is not a majority{reasons}",
+            voters.len()
+        )))
     }
 
     /// Removes `replica` from the cluster, whether it is a voter or a learner. A voter is removed only if a majority of
@@ -377,7 +380,7 @@ impl Node {
             if replica == self.id() {
                 self.transfer_leadership("this replica is being removed").await.map_err(|error| {
                     busy(format!(
-                        "cannot remove replica {replica}: it leads, and the leadership transfer failed: {}",
+                        "cannot remove replica {replica}: it is the leader, and the leadership transfer failed: {}",
                         error.message
                     ))
                 })?;

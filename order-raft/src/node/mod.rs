@@ -332,7 +332,7 @@ impl Node {
         let delay_ms = (round_trip + 3 * *self.peers.quorum_sync_time.lock()).as_millis() as u64;
         status.admit(self.config.raft.quorum_ack_age_max_ms().saturating_add(delay_ms), Instant::now())?;
         if let Some(expected) = self.expected_cluster() {
-            let text = format!("the replicas lack the data of the catalog's cluster {expected}; {LOST_CLUSTER_HINT}");
+            let text = format!("the replicas have no data for the catalog's cluster {expected}; {LOST_CLUSTER_HINT}");
             return Err(ApiError::new(ErrorKind::NoLeader, text).with_outcome(CommitStatus::NotApplied));
         }
         Ok(status)

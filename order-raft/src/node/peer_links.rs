@@ -96,7 +96,7 @@ fn compare_clocks(node: &Node, members: &StoredMembership) {
     let seconds = node.clock.correction(own).map(|time| own.millis().abs_diff(time.millis()) / 1_000);
     // A reading can be 3 s old, because only then does a silent link close. So a smaller difference than
     // `CLOCK_WARNING_SECONDS` may just be delay.
-    let text = |seconds| format!("the clock is {seconds} s away from the other replicas' clocks; check NTP");
+    let text = |seconds| format!("the clock differs from the other replicas' clocks by {seconds} s; check NTP");
     warnings::set(Topic::Clock, "", seconds.filter(|seconds| *seconds >= CLOCK_WARNING_SECONDS).map(text));
 }
 

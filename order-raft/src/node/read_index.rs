@@ -99,9 +99,10 @@ impl Node {
                 index,
                 last: status.last_log_index.unwrap_or(index),
             }),
-            _ => {
-                Err(ApiError::new(ErrorKind::NoQuorum, "no quorum confirmed that this replica still leads; try again"))
-            }
+            _ => Err(ApiError::new(
+                ErrorKind::NoQuorum,
+                "cannot confirm this replica's leadership with a quorum; try again",
+            )),
         }
     }
 

@@ -98,7 +98,7 @@ async fn prepare(node: &Node, part: Part, applied: u64) -> Result<()> {
     let membership = node.membership();
     let staying = join_all(membership.voter_ids().map(|id| stays(node, id, applied))).await;
     let is_safe = is_quorum(&membership, &staying.into_iter().flatten().collect());
-    ensure!(is_safe, "the repair waits until the other replicas are a quorum without it");
+    ensure!(is_safe, "the repair is deferred until the other replicas form a quorum without it");
     Ok(())
 }
 
@@ -137,7 +137,7 @@ mod tests {
         .await;
         assert!(cluster.node.condition.is_leaving.load(Ordering::SeqCst));
 
-        let waits = Err("the repair waits until the other replicas are a quorum without it".to_owned());
+        let waits = Err("the repair is deferred until the other replicas form a quorum without it".to_owned());
         assert_eq!(leave(1).await, waits);
         cluster.condition_of(1).is_leaving.store(true, Ordering::SeqCst);
         assert_eq!(leave(0).await, waits);

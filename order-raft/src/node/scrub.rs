@@ -38,7 +38,7 @@ async fn scrub(node: &Node) {
     // The state store itself records any corruption it finds.
     let state = scrub_state(node).await;
     match log.and(state) {
-        Ok(()) => tracing::info!("read all stored orders and log entries; their checksums are correct"),
+        Ok(()) => tracing::info!("scrubbed all stored orders and log entries; their checksums are correct"),
         Err(error) => tracing::error!(%error, "cannot read all stored data"),
     }
 }

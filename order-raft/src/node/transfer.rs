@@ -95,7 +95,7 @@ impl Node {
                 break;
             }
         }
-        Err(first_error.unwrap_or_else(|| ApiError::new(ErrorKind::TransferFailed, "no other voter responds")))
+        Err(first_error.unwrap_or_else(|| ApiError::new(ErrorKind::TransferFailed, "no other voter is responding")))
     }
 
     /// Whether a follower could take over: it responds, stores entries in time, has free disk space, and can read all
@@ -169,7 +169,7 @@ impl Node {
         // These checks come first, while trades still flow. A transfer to a slow, dead or lagging voter would stop
         // trading until openraft's timer starts the next election.
         if let Some(time) = self.too_slow_sync(to) {
-            return Err(failed(&format!("cannot take over: its disk needs {} ms per fsync", time.as_millis())));
+            return Err(failed(&format!("cannot take over: its disk takes {} ms per fsync", time.as_millis())));
         }
         // Compute the timeouts now. The successor's disk may become slower, and trades must not wait longer for that.
         let [catch_up_limit, take_over_limit] =
@@ -264,7 +264,7 @@ impl Node {
     pub(crate) fn why_silent(&self, report: &RaftMetrics, member: RaftId) -> String {
         let address = || self.addresses(report, member).map(|member| member.peers.clone());
         self.peers.failure(member).unwrap_or_else(|| {
-            format!("replica {} at {} does not respond", member.replica, address().unwrap_or_default())
+            format!("replica {} at {} is not responding", member.replica, address().unwrap_or_default())
         })
     }
 

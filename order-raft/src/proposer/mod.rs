@@ -274,7 +274,7 @@ mod tests {
         assert_eq!(proposed(&proposer.step(applied(0, 10, 1))), [&[100, 101][..]]);
     }
 
-    /// Lease rule R5. An entry that has changed nothing still shows the effect of earlier ones.
+    /// Lease rule R5. A no-op entry still reveals the effects of earlier ones.
     #[test]
     fn an_answer_waits_for_the_release_of_its_entry_whatever_its_decisions_are() {
         let accepted = Outcome::Accepted { number: 1, stock_version: 2 };
@@ -350,7 +350,7 @@ mod tests {
             effects.extend(proposer.step(ProposerEvent::Applied { proposal, index: proposal, decisions }));
             entries.push(requests);
         }
-        // The last request is small, so it passes the one before it, which waits for room.
+        // The last request is small, so it overtakes the previous one, which is waiting for capacity.
         let shared = [vec![0, 1], vec![2, 3], vec![4], vec![6], vec![5]];
         let shared = shared.map(|entry| entry.into_iter().map(|at| full + at).collect());
         assert_eq!(entries, Vec::from_iter((0..full).map(|request| vec![request]).chain(shared)));

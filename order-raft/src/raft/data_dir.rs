@@ -110,7 +110,7 @@ pub(crate) fn copy_directories(data: &Path) -> impl Iterator<Item = PathBuf> {
 pub(crate) fn free_copy_directory(data: &Path) -> Result<PathBuf> {
     copy_directories(data).find(|directory| !is_complete(directory)).with_context(|| {
         format!(
-            "it was repaired {REPAIRS_MAX} times already; check the disk, then remove the corrupt-* directories from {} to \
+            "it has already been repaired {REPAIRS_MAX} times; check the disk, then remove the corrupt-* directories from {} to \
              allow another repair",
             data.display()
         )

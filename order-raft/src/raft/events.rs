@@ -212,7 +212,7 @@ fn role_change(before: &ReplicaStatus, after: &ReplicaStatus) -> Option<EventDet
 mod tests {
     use super::*;
 
-    /// Waits for the writing thread.
+    /// Waits for the writer thread.
     fn wait_until(holds: impl Fn() -> bool) {
         for _ in 0..6_000 {
             if holds() {
@@ -223,7 +223,7 @@ mod tests {
         panic!("the events were not written");
     }
 
-    /// Like `drop`, but without its time limit, which one sync of a busy disk can exceed.
+    /// Like `drop`, but without its timeout, which a single fsync on a busy disk can exceed.
     fn close(mut events: Events) {
         events.writer = None;
         events.written.get_mut().recv().unwrap_err();
@@ -286,7 +286,7 @@ mod tests {
     fn events_that_could_not_be_written_follow_with_the_next_one() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join(FILE);
-        // In the file's place, so that it can be neither read nor written.
+        // Occupy the file's path, so that both reads and writes fail.
         fs::create_dir(&file).unwrap();
         let events = Events::open(directory.path());
         events.note(1, EventDetails::Stopping);

@@ -80,7 +80,7 @@ mod tests {
         fs::write(&manifest, [&[!bytes[0]], &bytes[1..]].concat()).unwrap();
         check(directory.path()).unwrap();
         fs::write(manifest, bytes).unwrap();
-        // Without the check, this does not return.
+        // Without the check, this hangs.
         let Fault { kind, message } = StateDb::verify(directory.path()).unwrap_err();
         assert!(kind == FaultKind::Corrupt && message.ends_with("has a record of an invalid type"), "{message}");
     }

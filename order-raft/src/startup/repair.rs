@@ -340,7 +340,7 @@ mod tests {
         }
     }
 
-    /// Without the mark, the next start would take a half-empty directory for an intact or a new one.
+    /// Without the marker, the next start would mistake a half-empty directory for an intact or new one.
     #[test]
     fn a_part_stays_marked_as_corrupt_until_its_replacement_is_in_place() {
         for part in [Part::Log, Part::State] {

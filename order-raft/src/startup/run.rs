@@ -123,7 +123,7 @@ pub async fn run(
 /// holds nothing that the replica must remember.
 fn lock_directory(data: &Path) -> Result<DataDir> {
     if has_lost_marker(data) {
-        tracing::warn!("the file BAZAAR in {} is corrupt or missing; recreating it", data.display());
+        tracing::warn!("the BAZAAR file in {} is corrupt or missing; recreating it", data.display());
         DataDir::write_marker(data, DATA_KIND, DATA_FORMAT)?;
     }
     DataDir::open(data, DATA_KIND, DATA_FORMAT)
@@ -221,7 +221,7 @@ async fn open_state(
     if is_successor_in(&position, identity.raft_id(), config, log) {
         // Stop here for a repair. The periodic comparison with the other replicas would not detect the stale copy,
         // because it looks for this replica among the members in the state.
-        log.fail(Fault::corrupt("its data directory is an old copy, from before it was replaced"));
+        log.fail(Fault::corrupt("its data directory is an old copy that predates its replacement"));
     }
     if let Some(last) = position.last_applied {
         log.continue_after(last, identity.raft_id()).await?;
@@ -261,7 +261,7 @@ async fn claim_log(log: &LogStore, identity: &mut Identity, data: &Path) -> Resu
         Some(owner) if owner == own => {}
         // The files come from different directories. The votes in this log are those of another replica.
         Some(owner) => bail!(Fault::corrupt(format!(
-            "the log in {} belongs to replica {} of cluster {}, but identity.json names replica {} of cluster \
+            "the log in {} belongs to replica {} of cluster {}, but identity.json specifies replica {} of cluster \
              {cluster_id}",
             data.display(),
             owner.id,

@@ -31,7 +31,7 @@ use super::{
 };
 use crate::raft::fault::Fault;
 
-const BASKETS: &str = "baskets are whole and consecutive";
+const BASKETS: &str = "baskets are complete and consecutive";
 const HOLDS: &str = "held = sum of the open holds";
 const RETURNS: &str = "returns are within their order, at its price";
 const POSITIONS: &str = "positions match orders and holds";
@@ -73,7 +73,7 @@ impl Subject {
             Self::Held(name) => format!("{name}: {stored} are held, but its open holds add up to {implied}"),
             Self::Return { order } => format!("order {order} does not match the buy that it returns"),
             Self::Returned { order } => format!("order {order}: {stored} count as returned, expected {implied}"),
-            Self::ReturnLimit { order } => format!("order {order}: {stored} were returned of {implied}"),
+            Self::ReturnLimit { order } => format!("order {order}: {stored} of {implied} units were returned"),
             Self::Position { key, field } => {
                 let owner = String::from_utf8_lossy(&key[1..]).replace('\0', ", stock ");
                 format!("account {owner}: {field} is {stored}, expected {implied}")

@@ -212,7 +212,7 @@ impl ReplicatedState {
                 Err(error) if Fault::within(&error).is_some_and(|fault| fault.is_untrusted()) => {
                     self.note_old_corruption(corruption.clone());
                 }
-                Err(error) => tracing::error!("{corruption}, and no new one can be created: {error:#}"),
+                Err(error) => tracing::error!("{corruption}; cannot create a new one: {error:#}"),
             }
         }
         Err(corruption)
@@ -462,9 +462,8 @@ impl ReplicatedState {
         // other replicas have lost orders, the old state is their only copy.
         let Totals { orders, digest } = self.totals();
         if db.digest_at(orders)? != Some(digest) {
-            let message = format!(
-                "its orders differ from those of the majority (in the leader's snapshot); it has {orders} orders"
-            );
+            let message =
+                format!("its orders differ from the majority's (in the leader's snapshot); it has {orders} orders");
             let fault = Fault::new(FaultKind::Diverged, message);
             self.fail(fault.clone());
             anyhow::bail!(fault);

@@ -95,7 +95,7 @@ impl Generations {
         // All other generations are deleted below, so a corrupt name must not delete the state itself.
         if !found.is_empty() && !found.contains(&current) {
             bail!(Fault::corrupt(format!(
-                "{} names {}, which does not exist",
+                "{} points to {}, which does not exist",
                 this.current_file().display(),
                 current.display()
             )));
@@ -426,7 +426,7 @@ mod tests {
                 assert!(Instant::now() < deadline, "no draft has appeared");
                 thread::yield_now();
             }
-            // Unlike a deletion, this takes one step.
+            // Unlike a deletion, this is atomic.
             fs::rename(&generations.snapshots, root.path().join("deleted")).unwrap();
             drop(newest);
             making.join().unwrap().unwrap()

@@ -11,10 +11,10 @@ pub struct Args {
     /// Measure only the service, not PostgreSQL.
     #[arg(long)]
     pub alone: bool,
-    /// Add 1 ms to each sync, and to each round trip between servers. Needs root and a new network namespace.
+    /// Add 1 ms to each fsync and to each round trip between servers. Needs root and a new network namespace.
     #[arg(long)]
     pub zones: bool,
-    /// One short run per row, to see that everything works. The figures mean nothing.
+    /// One short run per row, as a smoke test. The figures are meaningless.
     #[arg(long)]
     pub quick: bool,
     /// Only the rows with these names or prefixes ("wide", "sale-open"). An unknown name lists all rows.

@@ -75,7 +75,7 @@ impl Bazaar {
         Ok(ClusterStatus { term: raft.term, orders: raft.digest.number })
     }
 
-    /// Checks that all replicas have the same orders and that trade volumes match them. Each order is for one piece.
+    /// Checks that all replicas have the same orders and that trade volumes match them. Each order is for one unit.
     pub async fn check_consistency(&self) -> Result<()> {
         wait_until("all replicas have the same orders", || async {
             let views = try_join_all(REPLICAS.map(|id| self.cluster.raft(id))).await;

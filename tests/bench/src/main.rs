@@ -10,7 +10,7 @@ use bazaar_bench::{args::Args, run::run};
 use bazaar_runtime::process::{output, start::exit_code};
 use tokio::signal::unix::{SignalKind, signal};
 
-/// One thread, because the kernel kills the children when the thread that started them ends.
+/// One thread, because the kernel kills the children when the thread that started them exits.
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
     exit_code(run_or_stop(output::arguments()).await)

@@ -35,7 +35,7 @@ pub async fn run(args: Args) -> Result<()> {
     let _zones = args.zones.then(zones::enter).transpose()?;
     if args.zones {
         document.notes.push(format!(
-            "simulated: each sync and each round trip between servers took {} ms longer",
+            "simulated: each fsync and each round trip between servers took {} ms longer",
             zones::DELAY_MS
         ));
     }
@@ -64,11 +64,11 @@ async fn measure(row: &Row, with_postgres: bool, document: &mut Document) -> Res
     let term = bazaar.status().await?.term;
     let postgres = if with_postgres { Some(Postgres::start(row.load).await?) } else { None };
     document.add(compare(&bazaar, postgres.as_ref(), row, document.timing).await?);
-    ensure!(bazaar.status().await?.term == term, "the load has caused an election");
+    ensure!(bazaar.status().await?.term == term, "the load caused an election");
     bazaar.check_consistency().await
 }
 
-/// The systems take turns, so that other load on the machine affects them alike.
+/// Runs are interleaved, so that background load affects both systems equally.
 async fn compare(bazaar: &Bazaar, postgres: Option<&Postgres>, row: &Row, timing: Timing) -> Result<Point> {
     let target = bazaar.target()?;
     let run = async |duration_s| load::run(&target, row.load, row.clients, duration_s).await;
@@ -106,14 +106,14 @@ async fn compare(bazaar: &Bazaar, postgres: Option<&Postgres>, row: &Row, timing
     Ok(point)
 }
 
-/// Prevents two measurements at the same time. The kernel releases the lock when the process ends.
+/// Prevents concurrent measurements. The kernel releases the lock when the process exits.
 fn lock() -> Result<File> {
     let path = env::temp_dir().join("bazaar-bench.lock");
     let file = File::options().create(true).truncate(false).write(true).open(&path);
     let file = file.with_context(|| format!("cannot open {}", path.display()))?;
     ensure!(
         file.try_lock().is_ok(),
-        "another measurement is running ({} is locked); try again when it has ended",
+        "another measurement is running ({} is locked); try again when it finishes",
         path.display()
     );
     Ok(file)

@@ -33,17 +33,17 @@ fn post(headers: &str, body: &[u8]) -> Vec<u8> {
     [head.as_bytes(), body].concat()
 }
 
-/// Name and bytes of each request, and the status and the reason of its rejection. The reason is empty if the HTTP
-/// library rejects the request, because that sends no body.
+/// Each request's name and bytes, and the expected status and reason. The reason is empty if the HTTP library rejects
+/// the request, because it sends no body.
 fn malformed_requests() -> Vec<(&'static str, Vec<u8>, u16, &'static str)> {
     let trade = br#"{"name":"S1","type":"buy","quantity":1}"#;
     let with = |header: &str| post(&format!("{header}\r\ncontent-length: {}\r\n", trade.len()), trade);
     let framed = |body: &[u8]| post(&format!("content-length: {}\r\n", body.len()), body);
     let chunked = |headers: &str, chunks: &[u8]| post(&format!("{headers}transfer-encoding: chunked\r\n"), chunks);
     let long = "x".repeat(70_000);
-    // It is below the limit of a body, so that it reaches the parser.
+    // Below the body size limit, so it reaches the parser.
     let deep = format!("{{\"name\":{}", "[".repeat(10_000));
-    // They exceed the larger limit of a replica too.
+    // These also exceed a replica's higher limit.
     let chunks =
         format!("{:x}\r\n{long}\r\n", long.len()).repeat(INTERNAL_BODY_BYTES_MAX / long.len() + 1) + "0\r\n\r\n";
     let no_object = "request body is not a JSON object";
@@ -109,7 +109,7 @@ fn mutated(rng: &mut StdRng, number: u64) -> Vec<u8> {
     bytes
 }
 
-/// Sends bytes, closes the sending direction, and reads all responses.
+/// Sends bytes, half-closes the connection and reads all responses.
 async fn answers(address: &str, bytes: &[u8]) -> Result<String> {
     let mut stream = TcpStream::connect(address).await?;
     // The service may close the connection before it has read everything.
@@ -136,7 +136,7 @@ async fn randomly_mutated_requests_trade_only_what_was_acknowledged() -> Result<
             let bytes = mutated(&mut rng, number);
             let answers = answers(&address(&cluster, name), &bytes).await?;
             let shown = || format!("{name} {:?} got {answers}", String::from_utf8_lossy(&bytes));
-            // On a busy machine the leader may lose its quorum for a moment, which gives 503.
+            // On a busy machine the leader may briefly lose its quorum and return 503.
             let is_fault = |answer: &str| answer.starts_with('5') && !answer.starts_with("503 ");
             ensure!(!answers.split("HTTP/1.1 ").skip(1).any(is_fault), shown());
             for receipt in answers.split("\"transaction_number\":").skip(1) {
@@ -209,7 +209,7 @@ async fn all_descriptions_have_valid_examples_and_references() -> Result<()> {
 async fn an_empty_page_of_the_log_matches_the_api_description() -> Result<()> {
     let cluster = Cluster::start().await?;
     let url = format!("{}/admin/log?after={}", cluster.admin_url(1), u64::MAX);
-    // `get` compares the response with the description.
+    // `get` validates the response against the OpenAPI description.
     let (status, page) = cluster.get(&url).await?;
     ensure!(status == 200 && page["data"].as_array().is_some_and(Vec::is_empty), "{status} {page}");
     Ok(())
@@ -284,7 +284,7 @@ async fn the_raft_listener_serves_no_ordinary_http_request() -> Result<()> {
     let cluster = Cluster::start().await?;
     let service = address(&cluster, Name::Replica(1));
     let port: u16 = service.rsplit(':').next().context("the address has no port")?.parse()?;
-    // The Raft listener has the next port.
+    // The Raft listener uses the next port.
     let answer = answers(&format!("127.0.0.1:{}", port + 1), b"GET / HTTP/1.1\r\nhost: x\r\n\r\n").await?;
     ensure!(answer.starts_with("HTTP/1.1 404 ") && answer.contains("path not found"), "{answer}");
     wait_until("a trade is accepted", || async {

@@ -144,7 +144,7 @@ async fn rejections_have_their_fields_in_every_form() -> Result<()> {
         assert_eq!(expect_error(request, ErrorKind::InvalidRequest, reason).await?["outcome"], "unknown");
     }
 
-    // The largest requests fit into the limits of their bodies.
+    // The largest requests fit within the body size limits.
     let long = "x".repeat(64);
     let mut line = json!({"name": long, "type": "sell", "quantity": 1_000_000_000, "limit_price": 999_999_999.99});
     let basket = serde_json::to_string_pretty(&json!({"lines": vec![&line; BASKET_LINES_MAX]}))?;
@@ -173,7 +173,7 @@ async fn a_return_has_the_price_and_the_account_of_its_order() -> Result<()> {
     let order = data(part("part", 2).header("x-cluster-id", "test-cluster")).await?;
     let fields = ["type", "price", "returns", "account"].map(|field| &order[field]);
     assert_eq!(json!(fields), json!(["sell", price, 1, basket["account"]]));
-    // This is how a retry looks after a restore.
+    // This is what a retry looks like after a restore.
     assert_eq!(data(part("part", 2).header("x-cluster-id", "another")).await?, order);
     assert_eq!(expect_error(part("more", 4), ErrorKind::ReturnLimit, "3 of this order").await?["available"], 3);
     assert_eq!(data(post(cluster, "/orders/1/returns")).await?["quantity"], 3);

@@ -26,7 +26,7 @@ async fn a_hundred_keys_in_flight_when_the_leader_is_killed_trade_once_each() ->
     let keys: Vec<String> = (0..SENT_AT_ONCE).map(|number| format!("key-{number}")).collect();
     let trades = try_join_all(keys.iter().map(|key| cluster.trade(key, "S2", "buy", 1)));
     let killed = async {
-        // Kill the leader only when trades are on their way to it.
+        // Kill the leader only once trades are in flight.
         cluster.wait_metric_above(Name::Frontend(1), "bazaar_frontend_gateway_sent_trades_total", 0.0).await?;
         cluster.signal(leader, "KILL")
     };

@@ -8,10 +8,10 @@ use bazaar_shop::limits::{STOCK_QUANTITY_MAX, STOCKS_MAX, TRADE_QUANTITY_MAX};
 use futures::future::try_join_all;
 use serde_json::json;
 
-/// Simultaneous readers of each listener.
+/// Concurrent readers per listener.
 const READERS: usize = 4;
 
-/// The CPU time, in clock ticks, that a process has spent outside the kernel: in its main thread, and in total.
+/// A process's user CPU time in clock ticks, for its main thread and in total.
 fn user_ticks(pid: u32) -> Result<[u64; 2]> {
     let read = |path: String| -> Result<u64> {
         let stat = fs::read_to_string(path)?;
@@ -21,9 +21,9 @@ fn user_ticks(pid: u32) -> Result<[u64; 2]> {
     Ok([read(format!("/proc/{pid}/task/{pid}/stat"))?, read(format!("/proc/{pid}/stat"))?])
 }
 
-/// Leadership and leases have deadlines below a second, but a response with all stocks may take longer. So the main
-/// thread, which sends the heartbeats and renews the leases, must leave that work to others. A busy machine can cause
-/// an election anyway, so the test looks at which thread has done the work, and not at the term.
+/// Leadership and leases have sub-second deadlines, but listing all stocks may take longer. The main thread sends
+/// heartbeats and renews leases, so it must offload that work. A busy machine can cause an election anyway, so the test
+/// checks which thread did the work rather than the term.
 #[tokio::test]
 async fn reading_all_stocks_leaves_the_thread_of_heartbeats_and_leases_free() -> Result<()> {
     let mut cluster = Cluster::prepare("")?;
@@ -31,7 +31,7 @@ async fn reading_all_stocks_leaves_the_thread_of_heartbeats_and_leases_free() ->
     for name in cluster.names() {
         cluster.launch(name, true)?;
     }
-    // In steps, because a slow machine needs longer for all of them than one wait may take.
+    // Wait in steps, because a single wait for all of them would time out on a slow machine.
     for stock in (0..STOCKS_MAX).step_by(5_000).map(|number| format!("S{number}")) {
         wait_until(format!("{stock} is listed"), || async { cluster.stock(&stock).await.ok() }).await?;
     }

@@ -12,20 +12,20 @@ use bazaar_harness::{
 
 use crate::browser::Browser;
 
-/// Each process is dead while the client makes this many trades.
+/// Each process stays down for this many trades.
 const TRADES: usize = 60;
 
 /// Installs the package into the directory `venv`.
 pub(super) const INSTALL_PYTHON: &str =
     r#"python3 -m venv venv; venv/bin/pip install --quiet "$project/client/python""#;
-/// Installs the client library and compiles the examples in the current directory. It uses a copy, because npm builds
-/// in the directory of the package.
+/// Installs the client library and compiles the examples in the current directory. Uses a copy, because npm builds in
+/// the package directory.
 pub(super) const INSTALL_TYPESCRIPT: &str = r#"mkdir package
     tar -C "$project/client/typescript" --exclude=node_modules --exclude=dist -c . | tar -C package -x
     echo '{"type": "module"}' >package.json; npm install --no-audit ./package
     package/node_modules/.bin/tsc --strict --module nodenext --target es2022 --typeRoots package/node_modules/@types ./*.ts"#;
 
-/// Runs commands in the directory of the cluster, with the project in `$project`.
+/// Runs commands in the cluster directory, with the project in `$project`.
 pub(super) fn shell(cluster: &Cluster, name: &str, commands: &str) -> Result<Process> {
     let bash = program("bash").context("bash not found")?;
     let directory = cluster.directory().display();
@@ -63,7 +63,7 @@ async fn use_package(language: &str, buy: &str, install: &str, run: impl Fn(&str
 
     let mut client = shell(&cluster, "scenario", &format!("{} {}", run("scenario"), urls.join(" ")))?;
     let progress = |client: &Process| ["traded", "followed"].map(|word| numbers(&client.output(), word).len());
-    // The client begins with the first frontend, and stays with the second until that dies too.
+    // The client starts on the first frontend, then sticks to the second until that dies too.
     for victim in [None, Some(Name::Frontend(1)), Some(Name::Replica(cluster.leader().await?)), Some(Name::Frontend(2))]
     {
         victim.inspect(|name| cluster.kill(*name));
@@ -122,7 +122,7 @@ async fn the_types_of_the_packages_match_the_description() -> Result<()> {
     wait_installed(shell(&cluster, "types", &check)?).await
 }
 
-/// A cluster with tickets, and in its directory all that the example needs.
+/// A cluster with tickets. Its directory contains everything the example needs.
 async fn prepare_shop(tickets: &str) -> Result<Cluster> {
     let cluster = Cluster::start().await?;
     cluster.run_bazaar("add", &["stocks", "add", "Ticket", "--price", "49", "--quantity", tickets]).await?;

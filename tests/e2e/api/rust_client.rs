@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use stock_bazaar::{Bazaar, Error, Start, new_key, types::*};
 use tokio::time::timeout;
 
-/// Each process is dead while the client makes this many trades.
+/// Each process stays down for this many trades.
 const TRADES: usize = 60;
 
 /// A cluster with TLS, tokens and two frontends, and a client for both of them.
@@ -25,7 +25,7 @@ async fn start() -> Result<(Cluster, Bazaar)> {
     Ok((cluster, bazaar))
 }
 
-/// The frontend that gets the client's requests now.
+/// The frontend that the client currently uses.
 fn in_use(cluster: &Cluster, bazaar: &Bazaar) -> Name {
     if bazaar.url() == cluster.url_of(Name::Frontend(1)) { Name::Frontend(1) } else { Name::Frontend(2) }
 }
@@ -34,7 +34,7 @@ fn buy(quantity: u64) -> Result<TradeBody> {
     Ok(TradeBody::new("S1".parse()?, Side::Buy, Quantity::new(quantity)?))
 }
 
-/// The error of a change that must have been rejected.
+/// The error from a change that is expected to be rejected.
 fn rejection<T: std::fmt::Debug>(result: Result<T, Error>) -> Result<ApiError> {
     match result {
         Err(Error::Rejected(error)) => Ok(error),
@@ -58,7 +58,7 @@ async fn the_rust_client_survives_the_death_of_the_leader_and_of_frontends() -> 
     };
     let follow = async {
         loop {
-            // Most of these calls are dropped before they have an order, which must lose nothing.
+            // Most of these calls are dropped before they yield an order, so they must be cancellation safe.
             if let Ok(order) = timeout(Duration::from_millis(1), feed.next()).await {
                 followed.lock().push(order?.number);
             }
@@ -112,14 +112,14 @@ async fn a_rust_call_that_is_cut_short_can_be_repeated_with_its_key() -> Result<
     let key = new_key();
     let trade = buy(1)?;
     bazaar.get_readiness().await?;
-    // No call lasts long enough to notice that the frontend is silent, and still the client must leave it.
+    // No call lasts long enough to detect the unresponsive frontend, but the client must still fail over.
     let silent = in_use(&cluster, &bazaar);
     cluster.signal(silent, "STOP")?;
     let order = wait_until("a short call reaches the other frontend", || async {
         timeout(Duration::from_secs(1), bazaar.create_order(&key, &trade)).await.ok()
     })
     .await??;
-    // Calls that begin together all wait for the choice of a frontend. Without retries, a wrong choice fails them.
+    // Concurrent calls all wait for frontend selection. Without retries, a bad choice fails them.
     let fresh = Bazaar::builder([cluster.url_of(silent).as_str(), bazaar.url()]).token("test");
     let fresh = fresh.ca(cluster.certificate("ca.pem")).build()?.retry_for(Duration::ZERO);
     try_join_all([(); 4].map(|()| fresh.get_order(order.number))).await?;

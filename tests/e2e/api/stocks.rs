@@ -1,4 +1,4 @@
-//! Names, pages and lists of stocks, from the catalog and from the leader.
+//! Stock names, pagination and listing, served by the catalog and by the leader.
 
 use std::fs;
 

@@ -6,10 +6,10 @@ use serde_json::Value;
 use tokio::{task::JoinSet, time::timeout};
 
 const CLIENTS: u64 = 8;
-/// Trades of each client before and after the failover.
+/// Trades per client before and after the failover.
 const TRADES: u64 = 100;
 
-/// Sends trades from several clients at the same time. All must succeed.
+/// Sends trades from concurrent clients. All must succeed.
 async fn trade(cluster: &Cluster, part: &str) -> Result<()> {
     let url = format!("{}/orders", cluster.url());
     let mut clients = JoinSet::new();
@@ -33,7 +33,7 @@ async fn trade(cluster: &Cluster, part: &str) -> Result<()> {
     Ok(())
 }
 
-/// A stream of orders that is read step by step.
+/// An order stream that is read incrementally.
 pub(crate) struct Followed {
     response: reqwest::Response,
     text: String,
@@ -44,7 +44,7 @@ impl Followed {
         Ok(Self { response: request.send().await?.error_for_status()?, text: String::new() })
     }
 
-    /// Reads up to the order with this key; returns the keys of all orders read. An event `reset` is returned as "reset".
+    /// Reads up to the order with this key and returns all keys read. A `reset` event is returned as "reset".
     pub(crate) async fn until(&mut self, key: &str) -> Result<Vec<String>> {
         let mut keys = Vec::new();
         while keys.last().is_none_or(|last| last != key) {
@@ -83,7 +83,7 @@ async fn follow(mut response: reqwest::Response, orders: u64) -> Result<Vec<Valu
 #[tokio::test]
 async fn the_stream_contains_every_order_once_across_a_failover() -> Result<()> {
     let mut cluster = Cluster::start().await?;
-    // Unlike the client of the cluster, this one has no timeout.
+    // Unlike the cluster's client, this one has no timeout.
     let client = bazaar_runtime::security::tls::http_client().build()?;
     let stream = openapi::open(client.get(format!("{}/orders/stream", cluster.url()))).await?;
     let follower = tokio::spawn(follow(stream, 2 * CLIENTS * TRADES));
@@ -95,7 +95,7 @@ async fn the_stream_contains_every_order_once_across_a_failover() -> Result<()> 
     ensure!(seen == cluster.all_orders().await?, "the stream and the orders differ");
     let numbers = seen.iter().map(|order| order["number"].as_u64().unwrap_or_default());
     ensure!(numbers.eq(1..=2 * CLIENTS * TRADES), "an order is missing or repeated");
-    // A second stream from the beginning returns the same.
+    // A second stream from the start returns the same orders.
     let stream =
         openapi::open(client.get(format!("{}/orders/stream", cluster.url())).header("Last-Event-ID", "0")).await?;
     ensure!(follow(stream, 2 * CLIENTS * TRADES).await? == seen, "the second stream differs from the first one");

@@ -69,7 +69,7 @@ def wait_until(condition):
 
 
 def in_new_process(step, buyer, last_line=None):
-    """Takes a step in another process, which is killed before this line of the example. Returns its pid."""
+    """Runs a step in another process, which is killed before this line of the example. Returns its pid."""
     if pid := os.fork():
         return pid
     lines = itertools.count()
@@ -79,7 +79,7 @@ def in_new_process(step, buyer, last_line=None):
             with KILLED_AT.open("a") as file:
                 print(os.path.basename(frame.f_code.co_filename), frame.f_lineno, file=file)
             os.kill(os.getpid(), signal.SIGKILL)
-        # A statement of SQL is atomic, so the lines before and after it are enough.
+        # An SQL statement is atomic, so the lines before and after it are enough.
         return trace if frame.f_code.co_filename.startswith(EXAMPLE) and frame.f_code is not run_sql.__code__ else None
 
     try:
@@ -146,7 +146,7 @@ def work(_):
 
 
 def notice_to_another_token(buyer):
-    """A worker whose token has another name cannot confirm the hold. It must not refund the payment."""
+    """A worker whose token has a different name cannot confirm the hold. It must not refund the payment."""
     with patch.object(bazaar, "confirm_basket", side_effect=forbidden), suppress(Rejected):
         checkout.finish_purchase(buyer.purchase().payment)
         raise AssertionError("the notice was acknowledged")
@@ -202,7 +202,7 @@ for buyers, earlier, step, state in STORIES:
         interrupted += not is_idle()
         # The price changes while the shop is down.
         catalog.change_stock({"action": "set", "name": "Ticket", "price": 50 + kills.total()})
-        # Every other step is repeated twice at once. The other buyers never come back, and depend on the worker.
+        # Every other step is retried twice concurrently. The other buyers never come back, and depend on the worker.
         if line % 2:
             assert not any([was_killed(pid) for pid in [in_new_process(step, buyer) for _ in range(2)]])
         wait_until(lambda: purchases.work() or is_idle())
@@ -216,11 +216,11 @@ for function in [checkout.start_purchase, checkout.finish_purchase]:
     spared = {f"checkout.py {line}" for line in body} - set(KILLED_AT.read_text().splitlines())
     assert not spared, f"no process was killed at {spared}"
 
-# The box office has taken all tickets back. And the worker runs as a program of its own.
+# The box office took all tickets back, and the worker runs as a separate process.
 returned, absent = Buyer(), Buyer()
 for step in [reserve, click("pay"), box_office(2), click("refund"), click("refund")]:
     step(returned)
-returned.read("tickets are returned")
+returned.read("tickets were returned")
 reserve(absent)
 pay_and_leave("good")(absent)
 command = [sys.executable, shop.__file__, "--only", "worker", "--data", ".", "--url", sys.argv[1]]
@@ -243,7 +243,7 @@ for order in bazaar.list_orders(name="Ticket"):
 shipping = Counter({account: Decimal(checkout.SHIPPING_CENTS) / 100 for account in +owned})
 assert kept == owned + shipping and kept.total() == sum(charges.values()) - sum(refunds.values())
 
-# A worker whose token has another name may not return the tickets. It must leave the request to the other processes.
+# A worker whose token has a different name may not return the tickets. It must leave the request to the other processes.
 ask_and_crash(absent)
 with patch.object(bazaar, "return_basket", side_effect=forbidden):
     purchases.work()
@@ -264,7 +264,7 @@ payment = buyer.purchase().payment
 assert checkout.finish_purchase(payment) == buyer.purchase().basket["orders"] != []
 assert checkout.finish_purchase(replace(payment, status="refunded")) == []
 
-# A customer has paid in one tab, and changes the cart in another before the notice arrives. The payment stands.
+# A customer has paid in one tab, and changes the cart in another before the webhook arrives. The payment stands.
 buyer = Buyer()
 reserve(buyer)
 payment = buyer.purchase().payment
@@ -273,7 +273,7 @@ payments.pay(payment.id)
 buyer.click("reserve")
 assert checkout.finish_purchase(payments.get(payment.id)) != []
 
-# A customer changes a cart that has the last tickets. The old form arrives once more, and changes nothing.
+# A customer changes a cart that has the last tickets. The old form is resubmitted and changes nothing.
 buyer = Buyer()
 catalog.change_stock({"action": "set", "name": "Ticket", "quantity": 2})
 reserve(buyer)

@@ -19,12 +19,12 @@ use tempfile::TempDir;
 
 use crate::api::stream::Followed;
 
-/// Runs a client command that must fail with this exit code; returns its one error message.
+/// Runs a CLI command that must fail with this exit code; returns its only error message.
 fn refusal(cluster: &Cluster, code: i32, arguments: &[&str]) -> Result<String> {
     let output = Command::new(binary("bazaar")).arg("--config").arg(cluster.config()).args(arguments).output()?;
     let text = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.code() == Some(code), "{arguments:?} exited with {}: {text}", output.status);
-    // A command that takes long first prints what it waits for.
+    // A slow command first prints what it is waiting for.
     match text.lines().filter(|line| !line.starts_with("waiting for ")).collect::<Vec<_>>()[..] {
         [error] if error.starts_with("error: ") => Ok(error.to_owned()),
         _ => bail!("expected one error message, got: {text}"),
@@ -76,7 +76,7 @@ async fn open_streams_and_caches_start_over_after_a_restore() -> Result<()> {
     trade(&cluster, "sell", &["new-1", "new-2", "new-3"]).await?;
 
     let ended = open.until("new-3").await.err().context("a stream of the old cluster has continued")?;
-    // The frontend starts over, so it can cut the connection. A stream that only stays silent would not be reopened.
+    // The frontend resets, so it may drop the connection. A stream that merely went silent would not be reopened.
     let ended = format!("{ended:#}");
     ensure!(ended.contains("the stream ended") || ended.contains("reading a body from connection"), "{ended}");
     // The new cluster has an order with this number too.
@@ -102,7 +102,7 @@ async fn open_streams_and_caches_start_over_after_a_restore() -> Result<()> {
         request.body(r#"{"name":"S1","type":"buy","quantity":1}"#).send()
     };
     read_error(buy(&orders, &etag, "old").await?, ErrorKind::StockChanged, "the cluster was restored").await?;
-    read_error(buy(&at_leader, &etag, "direct").await?, ErrorKind::WrongCluster, "does not name cluster restored-")
+    read_error(buy(&at_leader, &etag, "direct").await?, ErrorKind::WrongCluster, "does not specify cluster restored-")
         .await?;
     buy(&orders, &new_etag, "new").await?.error_for_status()?;
 
@@ -170,7 +170,7 @@ async fn backup_overwrites_no_file_and_restore_rejects_corrupt_backups() -> Resu
     Ok(())
 }
 
-/// Checks that a replica refuses a backup for this reason, if it is asked directly and with `--replica`.
+/// Checks that a replica rejects a backup request for this reason, both directly and with `--replica`.
 async fn refuses_backup(cluster: &Cluster, id: u64, kind: ErrorKind, reason: &str) -> Result<()> {
     cluster.wait_backup_refused(id, kind, reason).await?;
     let refused = wait_until(format!("the command says '{reason}'"), || async {
@@ -198,7 +198,7 @@ async fn a_follower_that_hears_its_leader_but_gets_no_entries_gives_no_backup() 
     let buy = |number| json!({ "key": format!("{number:x<255}"), "name": "S1", "type": "buy", "quantity": 1 });
     let batch = json!({ "orders": (0..500).map(buy).collect::<Vec<_>>() });
     cluster.client().post(format!("{}/orders/batch", cluster.url())).json(&batch).send().await?.error_for_status()?;
-    // The follower gives this reason only after it has learned the commit index, and has waited for it in vain.
+    // The follower gives this reason only after learning the commit index and timing out waiting for it.
     refuses_backup(&cluster, stale, ErrorKind::Overloaded, "this replica is behind").await?;
     let taken = cluster.run_json("backup", &["backup", text(&cluster.directory().join("orders.backup"))?]).await?;
     ensure!(taken["orders"] == 500 && taken["replica"] != stale, "{taken}");
@@ -218,7 +218,7 @@ async fn a_deposed_leader_and_replicas_without_a_quorum_give_no_backup() -> Resu
     let taken = cluster.run_json("backup", &["backup", text(&cluster.directory().join("orders.backup"))?]).await?;
     ensure!(taken["orders"] == 1, "{taken}");
 
-    // The deposed leader may still call itself the leader, so only the others are asked.
+    // The deposed leader may still claim leadership, so query only the others.
     let others = REPLICAS.into_iter().filter(|id| *id != deposed).collect::<Vec<_>>();
     let leader = cluster.health(others[0]).await?.leader.context("the others have no leader")?;
     let alone = others.into_iter().find(|id| *id != leader).context("there is no follower")?;

@@ -22,7 +22,7 @@ use bazaar_shop::{
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-/// Runs `bazaar` in a shell, and requires an exit code. Returns stdout, followed by stderr.
+/// Runs `bazaar` in a shell and checks the exit code. Returns stdout followed by stderr.
 fn exits(cluster: &Cluster, code: i32, line: &str) -> Result<String> {
     let mut shell = Command::new("bash");
     shell.args(["-c", &format!("\"$0\" {line}")]).arg(binary("bazaar")).current_dir(cluster.directory());
@@ -32,7 +32,7 @@ fn exits(cluster: &Cluster, code: i32, line: &str) -> Result<String> {
     Ok(done.out + &done.err)
 }
 
-/// Runs commands, each with its exit code and a part of its output, in which all white space is one space.
+/// Runs commands and checks each one's exit code and an output substring, with whitespace collapsed.
 fn script(cluster: &Cluster, steps: &[(&str, i32, &str)]) -> Result<()> {
     for (line, code, expected) in steps {
         let output = exits(cluster, *code, line)?;
@@ -58,7 +58,7 @@ async fn the_commands_trade_hold_and_return_baskets() -> Result<()> {
                 0,
                 "1 A/B +& buy 3 2.00 2 S1 sell 1 15.99 basket 1: confirmed, total -9.99, account a/?#%&, key first",
             ),
-            (first, 0, "key first (used before"),
+            (first, 0, "key first (duplicate key"),
             ("order --key first", 0, "basket 1: confirmed"),
             ("basket new buy S1 1 --key first", 5, "already used this idempotency key"),
             (
@@ -80,7 +80,7 @@ async fn the_commands_trade_hold_and_return_baskets() -> Result<()> {
             ("basket show 9", 5, "basket not found"),
             ("stocks reprice 'A/B +&' 7", 0, ""),
             ("return 1@elsewhere", 5, "belongs to another cluster"),
-            ("return 1 1", 0, "order 4: returned 1 A/B +& of order 1 at 2.00"),
+            ("return 1 1", 0, "order 4: returned 1 A/B +& from order 1 at 2.00"),
             ("return 1 3 --output json", 5, "\"available\":2"),
             ("account 'a/?#%&'", 0, "A/B +& 2 0 S1 -1 0"),
             ("return 1 --key rest", 0, "returned 2"),
@@ -90,7 +90,7 @@ async fn the_commands_trade_hold_and_return_baskets() -> Result<()> {
             ("log --limit 100", 0, "hold: buy 4 S2 for bob"),
             ("basket new --file - < <(yes buy S4 1 | head -2048)", 0, "2054 S4 buy 1 15.99 basket 4: confirmed"),
             ("bench --kind lookup --stock 'A/B +&' --connections 1 --duration-s 1 --warm-up-s 0", 0, ""),
-            ("check", 0, "PASS baskets are whole and consecutive 4 checked"),
+            ("check", 0, "PASS baskets are complete and consecutive 4 checked"),
         ],
     )?;
     let rejected = &report(&cluster, 5, "basket new buy S1 1 buy S2 1@1")?["error"]["lines"][0];
@@ -119,7 +119,7 @@ async fn orders_that_a_token_cannot_see_are_not_reported_as_lost() -> Result<()>
             ("basket new buy S1 1 buy S2 1 --account bob --token till", 0, ""),
             ("buy S3 1 --token eve", 0, "account eve"),
             ("buy S4 1 --token till", 0, ""),
-            ("return 1 --token shop --key k", 5, "only the token that made this"),
+            ("return 1 --token shop --key k", 5, "only the token that created this"),
             // No leader has looked this key up.
             ("return 1 --token guest --key k", 4, "lacks the scope 'trade'"),
             ("orders --follow --after 0 --limit 1 --token eve", 0, "3 buy 1 S3"),
@@ -230,7 +230,7 @@ async fn restore_and_recover_keep_baskets_deadlines_returns_positions_and_rules(
         &[
             ("stocks set S1 --sellers owners --max-per-account 4", 0, ""),
             (bought, 0, "basket 1"),
-            (rejected, 5, "line 2 (buy S1 9): limit per account exceeded"),
+            (rejected, 5, "line 2 (buy S1 9): per-account limit exceeded"),
             ("return 1 1", 0, ""),
             ("basket new buy S1 2 --account ann --hold-seconds 6000", 0, "basket 2"),
             ("stocks reprice S1 20", 0, ""),
@@ -265,12 +265,12 @@ async fn restore_and_recover_keep_baskets_deadlines_returns_positions_and_rules(
         script(
             cluster,
             &[
-                (bought, 0, "used before"),
-                (rejected, 5, "line 2 (buy S1 9): limit per account exceeded"),
+                (bought, 0, "duplicate key"),
+                (rejected, 5, "line 2 (buy S1 9): per-account limit exceeded"),
                 ("buy S1 1 --account ann --output json", 5, "account_limit"),
                 ("sell S1 1 --account bob --output json", 5, "insufficient_position"),
                 ("basket confirm 2", 0, "4 S1 buy 2 15.99"),
-                ("return 1", 0, "returned 2 S1 of order 1 at 15.99"),
+                ("return 1", 0, "returned 2 S1 from order 1 at 15.99"),
                 ("check", 0, ""),
             ],
         )?;

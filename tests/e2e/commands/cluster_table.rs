@@ -7,7 +7,7 @@ use bazaar_harness::{command::run, refusal::check_reason};
 
 use super::local_cluster::Local;
 
-/// What has become of the process that ran before a row.
+/// What happened to the process that was running before the row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum After {
     Runs,
@@ -19,7 +19,7 @@ enum After {
 
 use After::{Gone, New, Paused, Runs};
 
-/// The verb that creates the state, the verb to test, its exit code, a part of its output, and its effect.
+/// The setup verb, the verb under test, its exit code, an output substring, and its effect.
 type Row = (Option<&'static str>, &'static str, i32, &'static str, After);
 
 const BY_NAME: [Row; 20] = [
@@ -47,7 +47,7 @@ const BY_NAME: [Row; 20] = [
 
 const NAMES: [&str; 5] = ["replica-1", "replica-2", "replica-3", "catalog", "frontend"];
 
-/// Asks the system, not the command under test.
+/// Queries the OS, not the command under test.
 fn effect(cluster: &Local, name: &str, before: u32) -> Result<After> {
     let running = cluster.pids()?;
     if running.contains(&before) {

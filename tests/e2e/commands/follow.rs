@@ -13,7 +13,7 @@ async fn following_the_log_continues_after_a_failover() -> Result<()> {
     let mut traded = Vec::new();
     for round in 0..3 {
         let key = format!("round-{round}");
-        // On a busy machine an election may take longer than the frontend holds a trade.
+        // On a busy machine an election may outlast the frontend's trade deadline.
         wait_until("the trade is accepted", || async {
             cluster.trade(&key, "S1", "buy", 1).await.ok().filter(|(status, _)| *status == 200)
         })
@@ -58,7 +58,7 @@ async fn a_stopped_replica_has_the_same_log_and_a_running_one_cannot_be_read() -
     let stopped: Value = serde_json::from_str(&cluster.run_bazaar("stopped", &arguments).await?)?;
     let live = cluster.run_bazaar("live", &["log", "--after", "0", "--limit", "1000", "--output", "json"]).await?;
     let mut live: Value = serde_json::from_str(&live)?;
-    // Only running replicas can be asked for the state of an entry.
+    // Only running replicas can report an entry's state.
     for entry in live["entries"].as_array_mut().into_iter().flatten().filter_map(Value::as_object_mut) {
         entry.remove("state");
     }

@@ -10,8 +10,7 @@ use bazaar_harness::{
 };
 use regex::Regex;
 
-/// For sections of the guides for operators: the heading, commands that create the situation which the section assumes, and
-/// commands that check its result.
+/// For each tested section of the operator guides: its heading, setup commands, and commands that check the result.
 const SITUATIONS: [(&str, &str, &str); 6] = [
     (
         "Start and stop",
@@ -25,7 +24,7 @@ const SITUATIONS: [(&str, &str, &str); 6] = [
         "printf 'name,price,quantity,max_quantity\\nCsvCo,1.50,10,20\\n' >stocks.csv",
         "bazaar query CsvCo",
     ),
-    // The text, not a block, says to delete the removed replica from the configuration.
+    // The guide says in prose, not in a code block, to delete the removed replica from the configuration.
     ("Add and remove replicas", "", "head -n -5 config/cluster.toml >shorter; mv shorter config/cluster.toml"),
     (
         "One survivor of three",
@@ -41,7 +40,7 @@ fn the_shop_guide_prints_what_it_shows() -> Result<()> {
     program("jq").context("jq not found (Debian: jq)")?;
     let text = fs::read_to_string(project().join("docs/guides/shop.md"))?;
     let commands: String = sections(&text)?.into_iter().map(|(_, commands)| commands).collect();
-    // The guide shows a rejection, so curl must accept any status. The blocks of text have the expected responses.
+    // The guide shows a rejection, so curl must accept any status. The text blocks are the expected responses.
     let output = Checkout::new()?.run(&format!("rm .curlrc\n{commands}"))?;
     let mut printed = output.lines();
     let blocks = text.split("```text\n").skip(1).filter_map(|rest| rest.split("```").next());
@@ -74,7 +73,7 @@ fn the_lab_shows_hits_misses_and_both_ways_to_catch_up() -> Result<()> {
     }";
     // A background job in place of each terminal.
     let commands = Regex::new(r"(?m)^(bazaar-.*)$")?.replace_all(&written, "$1 >>terminals.log 2>&1 &");
-    // Each of the loops in the lab sleeps, so this ends them all, and no process is left.
+    // Every loop in the lab sleeps, so this ends them all without leaking a process.
     let bounded = "trap 'kill -9 $(jobs -p) || :' EXIT; sleep() { [ $SECONDS -lt 240 ] && command sleep $1; }";
     let output = Checkout::new()?.run(&format!("{bounded}\n{trade_more}\n{commands}"))?;
     let mut printed = output.lines();
@@ -112,7 +111,7 @@ fn the_commands_of_the_guides_for_operators_work_and_lose_no_order() -> Result<(
     Ok(())
 }
 
-/// Buys with a new connection each time, so that every certificate is used, and repeats each trade.
+/// Buys over a new connection each time, so that every certificate is used, and retries each trade.
 const TRADER: &str = r#"
 trade() {
   bazaar buy GameStart 1 --key "load-$1" --token "$(cat client.token)" --output json | jq --exit-status ".number == $1 + 1"
@@ -153,7 +152,7 @@ fn tokens_certificates_and_the_ca_are_replaced_while_a_client_trades() -> Result
 fn the_commands_of_the_guide_to_a_local_cluster_work() -> Result<()> {
     let text = fs::read_to_string(project().join("docs/guides/local-cluster.md"))?;
     let commands: String = sections(&text)?.into_iter().map(|(_, commands)| commands).collect();
-    // On a busy machine, a link or a lease can be late for a moment.
+    // On a busy machine, a link or a lease can be briefly delayed.
     let commands = commands.replace("bazaar cluster status", "until bazaar cluster status; do sleep 0.1; done");
     Checkout::new()?.run(&commands).map(drop)
 }

@@ -63,7 +63,7 @@ async fn the_entry_of_an_isolated_leader_is_overwritten_and_its_trade_happens_on
         "{entry}"
     );
     let new = leader(&cluster).await?;
-    // The cut is silent: a closed link would make the others say that the leader has exited.
+    // The cut is silent: if the link closed, the others would report that the leader had exited.
     ensure!(event(&cluster, new, "leader_lost").await?["exited"] == false);
     let voter = (1..=3).find(|id| ![old, new].contains(id)).context("no third replica")?;
     ensure!(event(&cluster, voter, "voted").await?["candidate"] == new);
@@ -113,7 +113,7 @@ async fn a_command_that_takes_the_leader_away_prints_the_election() -> Result<()
         ensure!(view["role"] == "leader" && told.contains(&format!("leads term {}", view["term"])), "{told}");
         let voter = (1..=3).find(|id| ![old, new].contains(id)).context("no third replica")?;
         ensure!(told.contains(&format!("replica {voter} voted for replica {new}")), "{told}");
-        // On a very busy machine, Raft's timer can notice a silence first, which leaves no event.
+        // On a very busy machine, Raft's timer can fire first, which records no event.
         ensure!(verb == "pause" || told.contains(&format!("the leader, replica {old}, has exited")), "{told}");
         let checks = told.split_once("frontend: ").context("the frontend's step is missing")?.1;
         let checks = checks.split_whitespace().collect::<Vec<_>>().join(" ");
@@ -174,12 +174,13 @@ async fn every_return_names_the_replayed_entries_or_the_installed_snapshot() -> 
             })
             .await?;
             cluster.succeeds(&[verb, &name])?;
-            // More entries than the leader sends ahead, which a paused follower would still find in its socket.
+            // More entries than the leader pipelines, since a paused follower would still find those in its socket
+            // buffer.
             for number in 0..40 {
                 let (status, body) = cluster.prepared.trade(&format!("{before}-{number}"), "S0", "buy", 1).await?;
                 ensure!(status == 200, "{status} {body}");
             }
-            // A replica can place a pause exactly only if that outlasts one of its ticks.
+            // A replica can pinpoint a pause only if it lasts longer than one tick.
             wait_until("the follower has lagged for several ticks", || async {
                 let followers = cluster.prepared.raft(leader).await.ok()?.followers;
                 followers.iter().any(|it| it.id == follower && it.lag_ms.is_none_or(|ms| ms > 300)).then_some(())

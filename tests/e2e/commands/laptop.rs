@@ -25,13 +25,13 @@ fn shell(commands: &str) -> Result<String> {
     Ok(done.out)
 }
 
-/// Runs the last command that a message advises.
+/// Runs the last command that a message suggests.
 fn paste(message: &str) -> Result<String> {
     let hint = message.rsplit_once(" with: ").and_then(|(_, rest)| rest.lines().next());
     shell(hint.with_context(|| format!("no hint in: {message}"))?)
 }
 
-/// Runs a command of `bazaar cluster` that must fail for this reason, and then the command that it advises.
+/// Runs a `bazaar cluster` command that must fail for this reason, then the command that it suggests.
 fn fail_and_paste(cluster: &Local, arguments: &[&str], reason: &str) -> Result<()> {
     let error = cluster.fails(arguments)?;
     check_reason(&error, reason)?;
@@ -44,7 +44,7 @@ fn bazaar(cluster: &Local, words: &str) -> Result<Finished> {
     run(command)
 }
 
-/// Returns the number of the order.
+/// Returns the order number.
 fn buy(cluster: &Local) -> Result<u64> {
     let done = bazaar(cluster, "buy S0 1 --output json")?;
     ensure!(done.status.success(), "{done:?}");
@@ -58,7 +58,7 @@ fn processes_that_outlive_their_data_can_be_stopped() -> Result<()> {
     fs::rename(cluster.data(), cluster.data().with_file_name("trash"))?;
     fail_and_paste(&cluster, &["start"], "its processes are still running")?;
     ensure!(cluster.pids()?.is_empty(), "processes are left");
-    // What a replica leaves behind if it notices the deletion before that is complete.
+    // What a replica leaves behind if it detects the deletion partway through.
     fs::create_dir_all(cluster.data().join("replica-2"))?;
     fs::write(cluster.data().join("replica-2/CORRUPT"), "")?;
     cluster.succeeds(&["start"])?;
@@ -164,7 +164,7 @@ fn commands_and_their_hints_leave_another_cluster_alone() -> Result<()> {
 fn a_secure_cluster_works_as_printed_and_stays_secure() -> Result<()> {
     let cluster = Local::start()?;
     buy(&cluster)?;
-    fail_and_paste(&cluster, &["start", "--secure"], "already runs without --secure")?;
+    fail_and_paste(&cluster, &["start", "--secure"], "already running without --secure")?;
     let printed = cluster.succeeds(&["start", "--secure"])?;
     let commands =
         printed.lines().skip_while(|line| !line.starts_with("  . ")).take_while(|line| line.starts_with(' '));

@@ -28,7 +28,7 @@ const PROCESSES: usize = 5;
 /// User id of `nobody`.
 const UNPRIVILEGED: u32 = 65_534;
 
-/// A cluster of `bazaar cluster`. Dropping it stops the processes.
+/// A cluster managed by `bazaar cluster`. Dropping it stops the processes.
 pub(crate) struct Local {
     /// Provides the directory, ports and configuration.
     pub(crate) prepared: Cluster,
@@ -67,13 +67,13 @@ impl Local {
         Ok(done.out)
     }
 
-    /// Runs a command that must fail; returns its error output.
+    /// Runs a command that must fail; returns its stderr.
     pub(crate) fn fails(&self, arguments: &[&str]) -> Result<String> {
         fails(self.command(arguments))
     }
 
-    /// Waits until `bazaar cluster status` reports a healthy cluster. On a busy machine, a link or a lease can be late for
-    /// a moment.
+    /// Waits until `bazaar cluster status` reports a healthy cluster. On a busy machine, a link or a lease can be
+    /// briefly delayed.
     pub(crate) fn wait_healthy(&self) -> Result<()> {
         let deadline = Instant::now() + WAIT_MAX;
         loop {
@@ -119,8 +119,8 @@ fn fails(command: Command) -> Result<String> {
 #[test]
 fn simultaneous_starts_or_restarts_leave_one_process_of_each_kind() -> Result<()> {
     let cluster = Local::prepare()?;
-    // With a byte order mark, CRLF and other quotes, as an editor on another system may write it. `bazaar cluster` must read
-    // the file like the processes do.
+    // A BOM, CRLF and different quotes, as an editor on another OS might write. `bazaar cluster` must parse the file
+    // the same way as the servers.
     let config =
         fs::read_to_string(cluster.prepared.config())?.replace('"', "'").replace(" = ", "=").replace('\n', "\r\n");
     fs::write(cluster.prepared.config(), format!("\u{feff}{}", config.trim_start()))?;
@@ -174,7 +174,7 @@ fn commands_that_cannot_succeed_stop_no_process() -> Result<()> {
     ensure!(error.contains("replica-1 is paused") && error.contains("bazaar cluster resume 1"), "{error}");
     // Without replica 2, only one replica would be left.
     let error = cluster.fails(&["replace", "2"])?;
-    ensure!(error.contains("only 1 of 3 voters would work"), "{error}");
+    ensure!(error.contains("only 1 of 3 voters would be healthy"), "{error}");
     cluster.succeeds(&["resume", "1"])?;
     ensure!(cluster.pids()? == pids, "the processes have changed");
     // Stopping needs no valid configuration.
@@ -231,7 +231,7 @@ fn clusters_are_found_through_symlinks_and_old_pid_files() -> Result<()> {
     let pid = cluster.pid("replica-1")?;
     let killed = cluster.succeeds(&["kill", "1"])?;
     ensure!(killed.trim() == format!("killed replica-1 (pid {pid})"), "{killed}");
-    // As if the system had given the pid to another process.
+    // Simulate PID reuse.
     fs::write(cluster.data().join("run/replica-1.pid"), cluster.pid("replica-2")?.to_string())?;
     ensure!(cluster.fails(&["kill", "1"])?.contains("replica-1 is not running"), "'kill' trusted the process id alone");
     cluster.succeeds(&["restart", "1"])?;

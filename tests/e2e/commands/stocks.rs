@@ -60,7 +60,7 @@ async fn a_removed_stock_stays_removed_after_a_restart_and_continues_when_it_is_
     let remove = "stocks remove NewCo --key gone";
     ensure!(succeeds(&cluster, remove)? == "removed NewCo\n", "the answer differs");
     let repeated = succeeds(&cluster, remove)?;
-    ensure!(repeated.contains("this key was used before; nothing changed"), "{repeated}");
+    ensure!(repeated.contains("duplicate key; nothing changed"), "{repeated}");
     fails(&cluster, "stocks remove NewCo", 5, "stock not found")?;
 
     ensure!(run(cluster.command(&["stop"]))?.status.success(), "cannot stop the cluster");
@@ -82,7 +82,7 @@ async fn a_removed_stock_stays_removed_after_a_restart_and_continues_when_it_is_
     ensure!(!succeeds(&cluster, "stocks")?.contains("NewCo"), "a removed stock is listed");
     succeeds(&cluster, "check")?;
     let added = succeeds(&cluster, "stocks add NewCo --price 5 --quantity 7 --output json")?;
-    // The import, the sale and the removal had the versions 1 to 3.
+    // The import, the sale and the removal were versions 1 to 3.
     ensure!(serde_json::from_str::<Value>(&added)?["stock_version"] == 4, "{added}");
     succeeds(&cluster, "trade buy NewCo 7")?;
     succeeds(&cluster, "stocks restock NewCo 3")?;
@@ -126,9 +126,9 @@ async fn updates_change_only_the_given_values_and_a_dry_run_changes_nothing() ->
         fails(&cluster, &format!("stocks {line}"), 5, reason)?;
     }
     succeeds(&cluster, "stocks set T --max-quantity none --quantity 20 --if-version 2 --key count")?;
-    // After a restore, a retry names another cluster than the current one.
+    // After a restore, a retry specifies a different cluster from the current one.
     let retry = succeeds(&cluster, "stocks set T --max-quantity none --quantity 20 --if-version 2@other --key count")?;
-    ensure!(retry.contains("this key was used before"), "{retry}");
+    ensure!(retry.contains("duplicate key"), "{retry}");
 
     let file = cluster.prepared.directory().join("new.csv");
     for (wrong, reason) in [

@@ -25,7 +25,7 @@ fn bazaar(cluster: &Local, arguments: &[&str]) -> Command {
     command
 }
 
-/// No stock was traded, and the experiment's own one is gone.
+/// No stock was traded, and the experiment's own stock is gone.
 fn stocks_are_untouched(cluster: &Local) -> Result<()> {
     let mut command = Command::new(binary("bazaar"));
     command.args(["stocks", "--output", "json", "--url", &cluster.prepared.url()]);
@@ -60,7 +60,7 @@ fn all_checks_of_the_tour_pass_and_the_cluster_is_healthy_afterwards() -> Result
         "killed replica-",
         "restarted replica-",
         " buy demo-",
-        "used before",
+        "duplicate key",
         "heartbeats",
         " uncommitted ",
         "acknowledged orders",
@@ -68,8 +68,8 @@ fn all_checks_of_the_tour_pass_and_the_cluster_is_healthy_afterwards() -> Result
         ensure!(progress.contains(expected), "'{expected}' is missing in:\n{progress}");
     }
     // The follower that restores the quorum has missed the entry that was waiting for it.
-    let restored = progress.split("No majority has this entry").nth(1).unwrap_or_default();
-    ensure!(restored.contains("was elected") || !restored.contains("missed no entries"), "{restored}");
+    let restored = progress.split("This entry has not reached a majority").nth(1).unwrap_or_default();
+    ensure!(restored.contains("was elected") || !restored.contains("already up to date"), "{restored}");
     cluster.wait_healthy()?;
     stocks_are_untouched(&cluster)
 }
@@ -91,17 +91,17 @@ async fn every_page_of_the_tour_fits_a_terminal_of_80_by_24() -> Result<()> {
     let Finished { status, out, .. } = tour.finish()?;
     ensure!(status.success() && out.contains("== What to try next"), "{status}\n{out}");
     for page in out.split(QUESTION) {
-        // The first line is the rest of the last question.
+        // The first line is the rest of the last prompt.
         let lines: Vec<&str> = page.lines().skip(1).collect();
         let rows: usize = lines.iter().map(|line| line.len().div_ceil(80).max(1)).sum();
-        // A command is not broken, so that it can be copied. Here it has the long paths of the test.
+        // Commands are not wrapped, so that they can be copied. Here they contain the test's long paths.
         ensure!(lines.iter().all(|line| line.len() <= 80 || line.contains(" --config ")), "too wide:\n{page}");
         ensure!(rows <= 24, "{rows} rows:\n{page}");
     }
     Ok(())
 }
 
-/// Starts a command with a terminal, so that it asks its user.
+/// Starts a command in a terminal, so that it prompts.
 fn in_terminal(command: &Command) -> Result<Running> {
     let words = [command.get_program()].into_iter().chain(command.get_args());
     let line: Vec<String> = words.map(|word| format!("'{}'", word.display())).collect();
@@ -120,7 +120,7 @@ async fn in_another_kind_of_cluster_the_user_kills_and_starts_the_replicas() -> 
     command.args(["tour", "--url", &cluster.url(), "--config"]).arg(cluster.config());
     let mut tour = in_terminal(&command)?;
     let mut terminal = tour.child.stdin.take().context("the tour has no standard input")?;
-    // Enter, more often than the tour has pages.
+    // Press Enter more times than the tour has pages.
     terminal.write_all(&[b'\n'; 50])?;
     let mut done = 0;
     while tour.child.try_wait()?.is_none() {

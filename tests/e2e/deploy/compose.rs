@@ -16,7 +16,7 @@ pub(crate) struct Compose {
 
 #[derive(Debug, Clone, Deserialize)]
 pub(crate) struct Service {
-    /// With any, `up` does not start the service.
+    /// If there are any, `up` does not start the service.
     #[serde(default)]
     pub(crate) profiles: Vec<String>,
     pub(crate) command: Vec<String>,
@@ -42,18 +42,18 @@ pub(crate) struct Dependency {
 
 #[derive(Debug, Clone, Deserialize)]
 pub(crate) struct HealthCheck {
-    /// `CMD`, the program, its arguments.
+    /// `CMD`, the binary and its arguments.
     pub(crate) test: Vec<String>,
 }
 
 impl Compose {
-    /// Reads `compose.yaml` with the defaults of its variables.
+    /// Reads `compose.yaml` with default variable values.
     pub(crate) fn load() -> Result<Self> {
         let text = fs::read_to_string(project().join("compose.yaml")).context("cannot read compose.yaml")?;
         serde_saphyr::from_str(&interpolate(&text)?).context("cannot parse compose.yaml")
     }
 
-    /// The services, each after its dependencies.
+    /// The services in dependency order.
     pub(crate) fn in_order(&self) -> Result<Vec<&str>> {
         let mut order: Vec<&str> = vec![];
         while order.len() < self.services.len() {
@@ -68,7 +68,7 @@ impl Compose {
         Ok(order)
     }
 
-    /// Whether another service waits until this one has exited.
+    /// Whether another service waits for this one to exit.
     pub(crate) fn is_one_shot(&self, name: &str) -> bool {
         self.services.values().any(|service| {
             service.depends_on.get(name).is_some_and(|other| other.condition == "service_completed_successfully")
@@ -97,9 +97,9 @@ pub(crate) struct Image {
     pub(crate) user: String,
     /// The working directory.
     pub(crate) directory: String,
-    /// The directories that belong to the user, as a volume on one of them then does.
+    /// Directories owned by the user. A volume mounted on one inherits that owner.
     pub(crate) own_directories: Vec<String>,
-    /// The configuration files, as a path in the checkout and one in the image. Every user can read them.
+    /// The world-readable configuration files, as checkout path and image path.
     pub(crate) files: [(String, String); 2],
 }
 
@@ -119,7 +119,7 @@ impl Image {
             .map(|(name, value)| (name.to_owned(), value.to_owned()))
             .collect();
         ensure!(!environment.is_empty(), "the Dockerfile sets no environment");
-        // The Debian package brings the working directory and the stocks.
+        // The Debian package provides the working directory and the stocks.
         let directory = line("WORKDIR")?;
         let stocks = ("config/stocks.toml".into(), "/etc/bazaar/stocks.toml".into());
         let created = line("RUN install --directory --owner=bazaar --group=bazaar")?;

@@ -21,9 +21,9 @@ use bazaar_harness::{
 
 use super::compose::{Image, Service};
 
-/// Prepares the container's files and starts its program. Arguments: an empty directory for the container's root, the
-/// image's directory (may be empty), the directory of the built binaries, the hosts file, `SOURCE=TARGET` for each
-/// volume, `--`, the program.
+/// Prepares the container's files and runs its command. Arguments: an empty directory for the container root, the image
+/// directory (may be empty), the directory of built binaries, the hosts file, `SOURCE=TARGET` for each volume, `--`,
+/// the command.
 const ENTER: &str = r#"
 set -e
 root=$1 image=$2 binaries=$3 hosts=$4
@@ -64,9 +64,9 @@ pub(crate) struct Engine {
 
 #[derive(Debug)]
 pub(crate) struct Container {
-    /// The process that started the program.
+    /// The parent of the container's main process.
     process: Process,
-    /// The program's process id outside the container; `None` if it had already exited when `start` looked.
+    /// The main process's host PID; `None` if it had already exited when `start` checked.
     pid: Option<u32>,
     enter_command: Vec<String>,
 }
@@ -82,7 +82,7 @@ impl Engine {
         Ok(Self { image: Image::load()?, directory: directory.to_owned() })
     }
 
-    /// What a container has written so far.
+    /// A container's output so far.
     pub(crate) fn output(&self, name: &str) -> String {
         fs::read_to_string(self.log(name)).unwrap_or_default()
     }
@@ -140,7 +140,7 @@ impl Engine {
         self.image.user.split_once(':').context("the user is not UID:GID")
     }
 
-    /// A command that drops privileges, sets the environment and runs the program that follows.
+    /// A command prefix that drops privileges and sets the environment.
     fn enter_command(&self, service: &Service) -> Result<Vec<String>> {
         let (uid, gid) = self.user()?;
         let mut words = vec!["setpriv".to_owned(), format!("--reuid={uid}"), format!("--regid={gid}")];
@@ -152,7 +152,7 @@ impl Engine {
         Ok(words)
     }
 
-    /// Runs a program in a running container. Returns whether it succeeded, and its output.
+    /// Runs a command in a running container. Returns whether it succeeded, and its output.
     pub(crate) async fn exec<A: AsRef<str>>(&self, container: &Container, program: &[A]) -> Result<(bool, String)> {
         let target = format!("--target={}", container.pid()?);
         let enter = [&target, "--mount", "--net", "--root", "--wd"];
@@ -168,12 +168,12 @@ impl Container {
         self.pid.with_context(|| format!("the container has exited:\n{}", self.process.output()))
     }
 
-    /// Sends a signal to the container's program.
+    /// Sends a signal to the container's main process.
     pub(crate) fn signal(&self, signal: &str) -> Result<()> {
         send_signal(self.pid()?, signal)
     }
 
-    /// Waits until the program exits. Returns its exit code, or none if a signal ended it.
+    /// Waits for the main process to exit. Returns its exit code, or `None` if a signal killed it.
     pub(crate) async fn wait(&mut self) -> Result<Option<i32>> {
         Ok(self.process.wait(WAIT_MAX).await?.code())
     }
@@ -188,7 +188,7 @@ impl Drop for Container {
     }
 }
 
-/// Process id of the only child of `unshare`. Returns `None` if a short program has started and exited between two polls.
+/// PID of the only child of `unshare`. Returns `None` if a short-lived child started and exited between polls.
 async fn child_pid(parent: &mut Process) -> Result<Option<u32>> {
     let file = format!("/proc/{0}/task/{0}/children", parent.id());
     wait_until("the container's program has started", || {

@@ -1,4 +1,4 @@
-//! Checks of `compose.yaml`. Those of the other deployment files need no YAML parser, and are in `tests/smoke`.
+//! Checks `compose.yaml`. The other deployment file checks need no YAML parser and are in `tests/smoke`.
 
 use std::{collections::BTreeSet, fs, process::Command};
 
@@ -39,7 +39,7 @@ fn services_have_health_checks_and_separate_data_directories() -> Result<()> {
     Ok(())
 }
 
-/// The engine would create a missing directory for root, and the containers' user may be unable to read a file.
+/// The engine would create a missing directory as root, and the container user may be unable to read a file.
 #[test]
 fn no_service_mounts_a_path_of_this_machine() -> Result<()> {
     for (name, service) in &Compose::load()?.services {
@@ -84,7 +84,7 @@ fn the_image_contains_all_programs_of_compose() -> Result<()> {
     Ok(())
 }
 
-/// The Dockerfile runs the scripts of the clone, and Git for Windows changes line ends by default.
+/// The Dockerfile runs scripts from the clone, and Git for Windows converts line endings by default.
 #[test]
 fn a_clone_with_the_settings_of_windows_has_scripts_that_start() -> Result<()> {
     let directory = tempfile::tempdir()?;

@@ -14,10 +14,10 @@ use tempfile::TempDir;
 
 use super::block;
 
-/// The three hosts, a spare one that is a stranger at first, and the operator's machine.
+/// The three hosts, a spare that starts outside the cluster, and the operator's machine.
 const MACHINES: [Host; 5] = [Host(1), Host(2), Host(3), Host(4), Host(9)];
 
-/// Prepares the machines, and runs its argument on that of the operator, which has no IPv6 address.
+/// Prepares the machines and runs its argument on the operator's machine, which has no IPv6 address.
 const PREPARE: &str = r#"
 umask 022; chmod 755 .; mkdir tools programs links
 for tool in ssh scp sudo apt apt-get systemctl; do ln -s "$STAND_IN" tools/$tool; done
@@ -66,7 +66,7 @@ foreign=other/operator/certs/operator catalog=bundles/host-1/certs/catalog
 for command in init check log 'log --follow' 'members list' 'members replace 2' 'backup b' 'stocks remove X' 'tour --yes'; do
   denied 'without a certificate' $command --config keyless/cluster.toml
   denied 'with this certificate' $command --certificate $foreign.pem --certificate-key $foreign.key
-  denied 'the certificate of catalog does not permit' $command --certificate $catalog.pem --certificate-key $catalog.key
+  denied 'the catalog certificate does not permit' $command --certificate $catalog.pem --certificate-key $catalog.key
 done
 monitor=bundles/monitor/certs/monitor
 says 'only GET /metrics' bazaar backup b --certificate $monitor.pem --certificate-key $monitor.key
@@ -76,10 +76,10 @@ done
 says unencrypted bazaar stocks --url http://10.0.0.1:8080
 says 'on this machine' bazaar cluster start
 scp -r other/host-3 10.0.0.2:
-says 'another host or cluster' ssh 10.0.0.2 host-3/install
+says 'different host or cluster' ssh 10.0.0.2 host-3/install
 "#;
 
-/// The blocks of the section, in their order.
+/// The section's code blocks, in order.
 fn guide() -> Result<[String; 11]> {
     let text = fs::read_to_string(project().join("docs/guides/deploy.md"))?;
     let (_, section) = text.split_once("\n## Three machines\n").context("the section is missing")?;
@@ -88,7 +88,7 @@ fn guide() -> Result<[String; 11]> {
     blocks.collect::<Vec<_>>().try_into().ok().context("the guide has other blocks than this test knows")
 }
 
-/// Runs commands on the operator's machine, in one shell in which each must succeed.
+/// Runs commands in one shell on the operator's machine. Each must succeed.
 fn as_operator(commands: &str) -> Result<()> {
     let network = Network::create(&MACHINES)?;
     let directory = TempDir::new()?;
@@ -97,7 +97,7 @@ fn as_operator(commands: &str) -> Result<()> {
         fs::create_dir(&machine)?;
         fs::write(machine.join("enter"), network.command_prefix(host).join(" "))?;
     }
-    // All processes end with the first one of their PID namespace.
+    // All processes die with PID 1 of their namespace.
     let output = Command::new("unshare")
         .args(["--pid", "--kill-child", "--mount-proc", "timeout", "900", "bash", "-euc", PREPARE, "bash"])
         .arg(format!("exec 2>&1; trap 'tail -n 8 $MACHINES/*/*.log' ERR; set -E; {HELPERS}{commands}"))
@@ -136,7 +136,7 @@ fn five_commands_install_a_secure_cluster_that_survives_the_loss_of_a_machine() 
         # A machine that misses a change of the tokens is named, and the hosts after it can still get the change.
         sed -i s/auditor/former/ bundles/operator/tokens.toml
         echo install >$MACHINES/2/fails
-        says 'done with it: 1; not done: 2 3' bundles/deploy install
+        says 'hosts done: 1; not done: 2 3' bundles/deploy install
         bundles/deploy install 3
         until says 'replica 2 have different tokens' bazaar status; do sleep 0.2; done
         says ^Degraded bazaar status
@@ -164,7 +164,7 @@ fn five_commands_install_a_secure_cluster_that_survives_the_loss_of_a_machine() 
         # the first replicas had started.
         unset BAZAAR_CONFIG
         echo backup=numbered >$MACHINES/3/fails
-        says 'done with it: 1 2; not done: 3' {restore}
+        says 'hosts done: 1 2; not done: 3' {restore}
         # Two hosts have the new data. If they rebooted, they could take trades that the repetition would lose.
         cat $MACHINES/*/*.pid >pids
         for n in 1 2 3; do ssh 10.0.0.$n systemctl start bazaar-order-raft@$n; done
@@ -336,7 +336,7 @@ fn the_procedures_for_systemd_on_one_machine_work_before_and_after_clients_are_l
         # One survivor is enough, but the restore must not replace its own source.
         systemctl stop bazaar-order-raft@{{1,2,3}}
         refused 'any orders after number 1' {restore}
-        says 'name a copy' sudo /usr/share/bazaar/deploy restore /var/lib/bazaar/replica-2/
+        says 'pass a copy' sudo /usr/share/bazaar/deploy restore /var/lib/bazaar/replica-2/
         cp -r /var/lib/bazaar/replica-2 survivor
         sudo /usr/share/bazaar/deploy restore survivor $consent
         until bazaar order 1; do sleep 0.2; done

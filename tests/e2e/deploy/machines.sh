@@ -35,7 +35,7 @@ install_package() {
 setting() { sed -n "s/^$1=-\?//p" "$UNITS/${unit/@*/@}.service" | sed "s/%i/${unit#*@}/g"; }
 is_running() { ! flock --nonblock "$MACHINE/$unit.pid" true; }
 
-# The process holds a lock on the file with its id for as long as it runs.
+# The process holds a lock on its PID file for as long as it runs.
 start() {
   if [ "$(setting Type)" = oneshot ]; then $(setting ExecStart); return; fi
   ! is_running || return 0
@@ -71,7 +71,7 @@ case ${0##*/} in
   apt | apt-get) install_package "$@" ;;
   ssh)
     while [[ $1 = -* || $1 = *=* ]]; do shift; done
-    # A test can let a machine die at a command, by writing a part of it into the file 'dies'.
+    # A test can kill a machine at a command, by writing a part of it into the file 'dies'.
     machine=$MACHINES/${1: -1}
     if [ -e "$machine/dies" ] && [[ $* = *"$(cat "$machine/dies")"* ]]; then : >"$machine/dies"; exit 255; fi
     enter "$@" ;;

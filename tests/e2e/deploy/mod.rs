@@ -38,7 +38,7 @@ fn block(guide: &str, words: &str) -> Result<String> {
         .into())
 }
 
-/// Adapts a block to the test. Each text that is replaced must exist.
+/// Adapts a code block to the test. Every replacement must match.
 fn adapt(mut block: String, changes: &[(&str, &str)]) -> Result<String> {
     for (old, new) in changes {
         ensure!(block.contains(old), "the guide does not contain '{old}'");
@@ -80,7 +80,7 @@ impl Project {
         Ok(Host(u8::try_from(place + 1)?))
     }
 
-    /// Like `docker compose up`: starts all services that are not running, and waits for those that run once.
+    /// Like `docker compose up`: starts all services that are not running and waits for the one-shot ones.
     async fn up(&mut self) -> Result<()> {
         let names: Vec<String> = self.compose.in_order()?.into_iter().map(str::to_owned).collect();
         for name in names.iter().filter(|name| !self.running.contains_key(*name)).cloned().collect::<Vec<_>>() {

@@ -99,7 +99,7 @@ async fn behind_a_proxy_without_tls_the_dashboard_sends_a_token_only_if_the_user
     let page = Browser::open(cluster.directory()).await?;
     page.go(&format!("http://shop.example:{}/ui", ports.get(0))).await?;
     page.send_keys("#token", "test\u{e007}").await?;
-    page.wait_for_text("#sign-in-error", "would get the token unencrypted").await?;
+    page.wait_for_text("#sign-in-error", "token would be sent unencrypted").await?;
     ensure!(page.eval("sessionStorage.length").await? == 0, "the page has kept the token");
     page.click("#token-over-http").await?;
     page.click("#sign-in button").await?;

@@ -11,8 +11,7 @@ use tokio::{
 
 use super::{Project, block};
 
-/// Passes the redirections for its own input and output and then its arguments to the test, with tabs between them and a
-/// zero byte at the end, and reads the exit code.
+/// Sends its I/O redirections and arguments to the test, tab-separated and NUL-terminated, then reads the exit code.
 const DOCKER: &str = r#"exec 3<&0 4>&1 </dev/null >/dev/null
 docker() {
   local IFS=$'\t'
@@ -34,15 +33,15 @@ impl Project {
     async fn restore_with_consent(&mut self) -> Result<String> {
         let restore = block("backup.md", "compose/restore")?;
         let refusal = self.follow_until(&restore, |_| false).await.err().context("the restore needed no consent")?;
-        check_reason(&refusal.to_string(), "stopped no replica")?;
+        check_reason(&refusal.to_string(), "did not stop any replicas")?;
         let output = self.engine.output("operator");
         let (_, said) = output.rsplit_once("1 acknowledged order of cluster").with_context(|| output.clone())?;
         let flag = said.lines().next().and_then(|line| line.split("add: ").nth(1)).context("no flag")?;
         Ok(format!("{} {flag}", restore.trim_end()))
     }
 
-    /// Runs these commands, but a call of Docker reports a failure if `is_interrupted` accepts its arguments. The call
-    /// still has its effect. An error ends with the block's own error messages.
+    /// Runs these commands. A Docker call whose arguments match `is_interrupted` takes effect but reports failure. An
+    /// error ends with the block's own error messages.
     async fn follow_until(&mut self, commands: &str, is_interrupted: fn(&str) -> bool) -> Result<()> {
         let scripts = format!("'{}'/deploy/", bazaar_harness::project().display());
         let script = format!("{DOCKER}\n{}", commands.replace("deploy/", &scripts));
@@ -137,7 +136,7 @@ async fn the_procedures_for_compose_work_and_missing_volumes_start_no_new_cluste
     check_reason(&interrupted.await.err().context("the restore went on")?.to_string(), "run it again")?;
     let number = wait_until("the restored cluster trades", || async { project.bought("early").await.ok() }).await?;
     ensure!(number == 2, "the cluster of the first restore is back");
-    // Once the record may be gone, the script must not ask for another rerun.
+    // Once the marker may be gone, the script must not ask for another rerun.
     let interrupted = project.follow_until(&restore, |call| call.contains("rm -f order-?/restore-placed; sync"));
     check_reason(&interrupted.await.err().context("the restore went on")?.to_string(), "do not restore again")?;
     let number = wait_until("the restored cluster trades", || async { project.bought("last").await.ok() }).await?;
@@ -173,7 +172,7 @@ fn a_restore_under_compose_keeps_a_second_one_out_and_gives_a_hint_after_a_signa
     let mut shell = std::process::Command::new("bash");
     shell.args(["-c", script]).current_dir(bazaar_harness::project()).env("CONTAINERS", containers.path());
     let errors = String::from_utf8(shell.output()?.stderr)?;
-    check_reason(&errors, "cannot take the lock")?;
+    check_reason(&errors, "cannot acquire the lock")?;
     check_reason(&errors, "run it again")?;
     ensure!(fs::read_dir(&containers)?.next().is_none(), "the lock is left");
     Ok(())

@@ -31,7 +31,7 @@ async fn prometheus_reads_every_process_with_the_certificate_of_the_monitor() ->
     let replicas = [1, 2, 3].map(|id| (Name::Replica(id), 16_025 + id));
     for (name, port) in [(Name::Frontend(1), 8_082), (Name::Catalog, 8_087)].into_iter().chain(replicas) {
         let address = cluster.metrics_url(name).replace("https://", "").replace("/metrics", "");
-        // In other quotes, so that a later step cannot replace it again.
+        // Quoted differently, so that a later step cannot replace it again.
         guide = adapt(guide, &[(&format!("\"127.0.0.1:{port}\""), &format!("'{address}'"))])?;
     }
     fs::write(directory.join("prometheus.yml"), format!("global: {{ scrape_interval: 1s }}\n{guide}"))?;

@@ -6,7 +6,7 @@ use std::process::Command;
 use anyhow::{Result, ensure};
 use bazaar_harness::{command::run, process::binary, project};
 
-/// Runs commands in an empty directory, in one shell in which each must succeed. `$project` is the checkout.
+/// Runs commands in one shell in an empty directory. Each must succeed. `$project` is the checkout.
 fn shell(commands: &str) -> Result<()> {
     let directory = tempfile::tempdir()?;
     let mut shell = Command::new("bash");
@@ -17,7 +17,7 @@ fn shell(commands: &str) -> Result<()> {
     Ok(())
 }
 
-/// Lets the crate's build script and ours compile RocksDB with a compiler that only records its calls.
+/// Builds RocksDB with the crate's build script and with ours, using a stub compiler that records its calls.
 const RECORD_BOTH_BUILDS: &str = r#"
 cat >recorder <<'SH'
 #!/bin/bash

@@ -26,7 +26,7 @@ async fn without_a_quorum_a_corrupt_replica_says_why_it_waits_and_keeps_its_file
     let mut cluster = Cluster::start_with(SMALL_SNAPSHOTS).await?;
     let records = trade(&cluster, "100").await?;
     cluster.transfer(3).await?;
-    // The leader runs on, but cannot confirm its quorum.
+    // The leader keeps running but cannot confirm its quorum.
     cluster.kill(Name::Replica(1));
     cluster.kill(Name::Replica(2));
     let data = cluster.data(Name::Replica(2));
@@ -36,7 +36,8 @@ async fn without_a_quorum_a_corrupt_replica_says_why_it_waits_and_keeps_its_file
     cluster.run_refused(&["log", "--data", &data.to_string_lossy()], 1, "was synced up to").await?;
     cluster.launch(Name::Replica(2), false)?;
     cluster.wait_status("Unavailable").await?;
-    let status = cluster.wait_status("the repair waits until the other replicas have a leader and a quorum").await?;
+    let status =
+        cluster.wait_status("the repair is blocked until the other replicas have a leader and a quorum").await?;
     ensure!(status.contains("Unavailable") && status.contains("replica 2 has corrupt data"), "{status}");
     ensure!(metrics(&cluster, 2).await?.contains("bazaar_order_corrupt 1") && fs::read(&file)? == corrupt);
     cluster.restart(Name::Replica(1)).await?;
@@ -61,7 +62,7 @@ async fn after_three_repairs_a_replica_waits_for_the_operator() -> Result<()> {
             repaired(&cluster, 1, number).await?;
         }
     }
-    cluster.wait_status("it was repaired 3 times already").await?;
+    cluster.wait_status("it has already been repaired 3 times").await?;
     fs::rename(data.join("corrupt-2"), cluster.directory().join("archived"))?;
     repaired(&cluster, 1, 2).await?;
     cluster.check(Some(&records)).await.map(drop)
@@ -84,13 +85,13 @@ async fn keep_copy(cluster: &mut Cluster, name: Name) -> Result<()> {
 
 #[tokio::test]
 async fn an_old_copy_of_a_whole_directory_is_noticed_and_repaired() -> Result<()> {
-    // Only the leader to which the follower acknowledged the entries knows of them, so the leader must stay.
+    // Only the current leader knows that the follower acknowledged these entries, so leadership must not change.
     let mut cluster = Cluster::start().await?;
     let id = cluster.follower().await?;
     keep_copy(&mut cluster, Name::Replica(id)).await?;
     let records = trade(&cluster, "50").await?;
     cluster.check(Some(&records)).await?;
-    for expected in ["which it has acknowledged", "from before it was replaced"] {
+    for expected in ["which it acknowledged", "predates its replacement"] {
         go_back(&mut cluster, Name::Replica(id))?;
         let reason = repaired(&cluster, id, 1).await?;
         ensure!(reason.contains(expected), "{reason}");
@@ -123,7 +124,7 @@ async fn a_corrupt_old_order_does_not_take_the_last_vote_of_the_quorum() -> Resu
     corrupt_old_orders(&mut cluster, &[1], 1).await?;
     let orders = cluster.get(&format!("{}/orders?limit=1000", cluster.url_of(Name::Replica(1)))).await?;
     check_error(&orders, ErrorKind::Internal, "the order store failed")?;
-    cluster.wait_status("replica 1 has corrupt data, and votes until").await?;
+    cluster.wait_status("replica 1 has corrupt data but keeps voting until").await?;
     cluster.wait_status("replica 2 leads").await?;
     ensure!(cluster.get(&format!("{}/orders?limit=1000", cluster.url())).await?.0 == 200);
     let records = trade(&cluster, "20").await?;
@@ -148,7 +149,7 @@ async fn a_log_that_is_deleted_under_a_running_replica_is_noticed() -> Result<()
 async fn corruption_that_nobody_reads_is_found_by_the_scrub() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     let records = trade(&cluster, "400").await?;
-    // A follower that lags would have too few orders.
+    // A lagging follower would have too few orders.
     cluster.check(Some(&records)).await?;
     for (id, directory) in [(1, "state"), (2, "raft")] {
         let name = Name::Replica(id);
@@ -167,7 +168,7 @@ async fn a_replica_with_other_orders_stops_serving_until_it_is_replaced() -> Res
     let name = Name::Replica(1);
     cluster.check(None).await?;
     cluster.stop(name).await?;
-    // A wrong price with correct checksums, as after a bug or a fault in memory.
+    // A wrong price with valid checksums, as after a bug or a memory fault.
     let db = StateDb::open(&current_generation(&cluster.data(name).join("state"))?, Faults::new(None))?;
     let mut state = db.load()?;
     let names: Vec<_> = state.stocks.range(..).map(|stock| stock.name).collect();
@@ -177,7 +178,7 @@ async fn a_replica_with_other_orders_stops_serving_until_it_is_replaced() -> Res
     db.commit(&Changes { stocks: names, ..Changes::default() }, &state, &db.position()?)?;
     drop(db);
     let records = trade(&cluster, "20").await?;
-    // A restart does not make it forget.
+    // This persists across a restart.
     for _ in 0..2 {
         cluster.kill(name);
         cluster.launch(name, false)?;
@@ -189,14 +190,14 @@ async fn a_replica_with_other_orders_stops_serving_until_it_is_replaced() -> Res
     check_error(
         &cluster.get(&format!("{}/orders/1", cluster.url_of(name))).await?,
         ErrorKind::NoLeader,
-        "its orders differ from those of the majority",
+        "its orders differ from the majority's",
     )?;
     check_the_rest(&cluster, &records).await?;
     cluster.replace(1).await?;
     cluster.check(Some(&records)).await.map(drop)
 }
 
-/// No replica can tell that a whole directory went back in time if the only observer is down. When the observer
+/// No replica can detect that a whole directory was rolled back if the only observer is down. When the observer
 /// returns, it must keep the orders and raise the alarm.
 #[tokio::test]
 async fn a_replica_keeps_orders_that_the_majority_has_forgotten() -> Result<()> {

@@ -108,7 +108,7 @@ async fn the_directory_of_another_cluster_is_refused() -> Result<()> {
     other.check(Some(&theirs)).await.map(drop)
 }
 
-/// A cluster was bootstrapped again with the same addresses. Its members reject a replica with data of the old one.
+/// A cluster is bootstrapped again at the same addresses. Its members reject a replica with the old cluster's data.
 #[tokio::test]
 async fn a_replica_with_data_of_an_earlier_cluster_is_rejected() -> Result<()> {
     let mut cluster = Cluster::start().await?;

@@ -38,7 +38,7 @@ async fn check_the_rest(cluster: &Cluster, records: &Path) -> Result<()> {
     cluster.run_bazaar("check", &["check", "--allow-unreachable", "--records", records]).await.map(drop)
 }
 
-/// The largest file below a directory whose name starts and ends like this.
+/// The largest file under a directory with this name prefix and suffix.
 fn largest(directory: &Path, begins: &str, ends: &str) -> Result<PathBuf> {
     let named = |path: &PathBuf| {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
@@ -49,7 +49,7 @@ fn largest(directory: &Path, begins: &str, ends: &str) -> Result<PathBuf> {
     found.with_context(|| format!("no {begins}*{ends} in {}", directory.display()))
 }
 
-/// The largest table file of the column family with the orders.
+/// The largest table file in the orders column family.
 fn orders_table(state: &Path) -> Result<PathBuf> {
     // The properties at the end of a table include `rocksdb.column.family.name`, of which only the end is stored.
     let is_of_orders = |bytes: &[u8]| bytes.windows(10).any(|window| window == b"nameorders");
@@ -105,7 +105,8 @@ async fn purged(cluster: &Cluster, id: u64) -> Result<()> {
         .await
 }
 
-/// Makes `leader` lead, and flips a bit in a stored order of each of these running replicas, after their scrubs.
+/// Transfers leadership to `leader` and flips a bit in a stored order on each of these running replicas, after their
+/// scrubs.
 async fn corrupt_old_orders(cluster: &mut Cluster, ids: &[u64], leader: u64) -> Result<()> {
     for &id in ids {
         stop_and_compact(cluster, id).await?;
@@ -137,7 +138,7 @@ async fn refusal(cluster: &mut Cluster, id: u64) -> Result<String> {
 
 async fn refusal_of(cluster: &mut Cluster, id: u64, bootstrap: bool) -> Result<String> {
     let name = Name::Replica(id);
-    // Ignore messages of earlier starts.
+    // Ignore messages from earlier runs.
     fs::write(cluster.data(name).with_extension("log"), "")?;
     cluster.launch(name, bootstrap)?;
     exit_error(cluster, id, &[1]).await
@@ -153,7 +154,7 @@ async fn exit_error(cluster: &mut Cluster, id: u64, codes: &[i32]) -> Result<Str
     errors.pop().context("there is no error message")
 }
 
-/// Trades until a replica exits by itself.
+/// Trades until a replica exits.
 async fn trade_until_exit(cluster: &mut Cluster, id: u64, codes: &[i32]) -> Result<(String, PathBuf)> {
     let deadline = Instant::now() + Duration::from_secs(60);
     loop {

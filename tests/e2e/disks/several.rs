@@ -12,8 +12,8 @@ use super::{
     trade,
 };
 
-/// Returns a cluster in which these replicas have noticed a corrupt order, while replica 3 led. No log has that
-/// order, and no repair has begun before the last of them has noticed it.
+/// Returns a cluster in which these replicas detected a corrupt order while replica 3 was leader. The order is in no
+/// log, and no repair started before all of them detected it.
 async fn with_corrupt_orders(corrupt: &[u64]) -> Result<Cluster> {
     let mut cluster = Cluster::start_with("raft.log_kept_entries = 5").await?;
     let records = trade(&cluster, "400").await?;
@@ -22,8 +22,8 @@ async fn with_corrupt_orders(corrupt: &[u64]) -> Result<Cluster> {
         cluster.client().post(format!("{}/admin/snapshot", cluster.admin_url(id))).send().await?.error_for_status()?;
         purged(&cluster, id).await?;
     }
-    // A replica that has been repaired three times starts no further repair. Without this, the first replica could be
-    // repaired, or make the next one notice its corruption and restart, before the test has asked that one.
+    // A replica stops repairing after three repairs. Without this, the first replica could be repaired, or cause the
+    // next to detect its corruption and restart, before the test queries that one.
     let copies = |id: &u64| [1, 2, 3].map(|number| cluster.data(Name::Replica(*id)).join(format!("corrupt-{number}")));
     let earlier_repairs: Vec<_> = corrupt.iter().flat_map(copies).collect();
     for directory in &earlier_repairs {
@@ -35,7 +35,7 @@ async fn with_corrupt_orders(corrupt: &[u64]) -> Result<Cluster> {
     for id in corrupt {
         cluster.wait_backup_refused(*id, ErrorKind::Internal, "Corruption").await?;
     }
-    // A repair takes the first free name, so each `corrupt-1` goes first, and in one step.
+    // A repair uses the first free name, so remove each `corrupt-1` first, atomically.
     for (number, directory) in earlier_repairs.iter().enumerate() {
         fs::rename(directory, cluster.directory().join(format!("archived-{number}")))?;
     }
@@ -59,7 +59,7 @@ async fn without_an_intact_state_no_repair_begins_and_trades_go_on() -> Result<(
     let cluster = with_corrupt_orders(&REPLICAS).await?;
     for id in REPLICAS {
         let waits = format!(
-            "replica {id} has corrupt data, and votes until it is repaired: the repair is waiting for an intact"
+            "replica {id} has corrupt data but keeps voting until it is repaired: the repair is waiting for an intact"
         );
         cluster.wait_status(&waits).await?;
     }

@@ -23,11 +23,11 @@ use tokio::time::timeout;
 use super::{has_checkpoint, trade};
 
 const VICTIM: u64 = 2;
-/// It lacks the newest orders.
+/// It is missing the newest orders.
 const BEHIND: u64 = 1;
 /// Apart from the victim, only it has the newest orders.
 const LEADER: u64 = 3;
-/// The sample takes one of so many cells. The number is prime, so that it meets all kinds of corruption.
+/// The sampling stride. It is prime, so that the sample covers every kind of corruption.
 const SAMPLE_EVERY: usize = 17;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -66,7 +66,7 @@ struct Table {
 
 impl Table {
     async fn prepare() -> Result<Self> {
-        // Each cell waits for an election timeout, and none needs a leader that stays.
+        // Each cell waits for an election timeout, and none needs a stable leader.
         let mut cluster = Cluster::prepare("")?.with_product_timeouts()?;
         cluster.enable_tls()?;
         cluster.launch_all().await?;
@@ -100,7 +100,7 @@ impl Table {
         self.cluster.data(Name::Replica(VICTIM)).with_extension("intact")
     }
 
-    /// Leaves out corruption that would change nothing, such as an older copy of a file that is never modified.
+    /// Skips corruption that would be a no-op, such as an older copy of an immutable file.
     fn cells(&self) -> Result<Vec<Cell>> {
         use Corruption::*;
         let intact = self.intact();
@@ -177,7 +177,7 @@ impl Table {
         for name in cluster.names().filter(|name| *name != last) {
             cluster.launch(name, false)?;
         }
-        // If the victim helps to elect a leader that lacks orders, this trade takes the number of one of them.
+        // If the victim helps elect a leader that is missing orders, this trade reuses one of their numbers.
         let traded = wait_until("the cluster trades, or the victim reports its corruption", || async {
             if cluster.health(VICTIM).await.is_ok_and(|health| health.is_corrupt()) {
                 return Some(None);
@@ -208,8 +208,8 @@ fn directories(cluster: &Cluster) -> Vec<PathBuf> {
     cluster.names().map(|name| cluster.data(name)).filter(|data| data.exists()).collect()
 }
 
-/// The offset of a record near the middle of a file in RocksDB's log format; 0 for other files. A record has a checksum
-/// of four bytes, a length of two, a type of one, and its data.
+/// The offset of a record near the middle of a file in RocksDB's log format; 0 for other files. A record is a 4-byte
+/// checksum, a 2-byte length, a 1-byte type and the data.
 fn middle_record(path: &Path, bytes: &[u8]) -> usize {
     let name = path.to_string_lossy();
     let mut record = 0;

@@ -12,7 +12,7 @@ use bazaar_protocol::ErrorKind;
 
 use super::{SMALL_SNAPSHOTS, check_the_rest, trade, trade_until_exit};
 
-/// Limits the size of files that a replica may write, which causes an error like a full disk.
+/// Sets a replica's file size limit, to simulate a full disk.
 async fn limit_file_size(leads: bool) -> Result<()> {
     let mut cluster = Cluster::start().await?;
     let id = cluster.follower().await?;
@@ -61,7 +61,7 @@ async fn a_leader_with_a_full_disk_transfers_leadership_and_stays_up() -> Result
     cluster.wait_role(1, "follower").await?;
     let records = trade(&cluster, "50").await?;
     cluster.wait_status("Warning from replica 1: only").await?;
-    let status = cluster.wait_status("the disk of replica 1 is full").await?;
+    let status = cluster.wait_status("replica 1's disk is full").await?;
     ensure!(status.contains("Degraded"), "{status}");
     drop(ballast);
     cluster.wait_status("Healthy").await?;
@@ -77,10 +77,10 @@ async fn with_all_disks_full_only_new_writes_fail_until_there_is_room() -> Resul
     cluster.run_bazaar("hold", &["basket", "new", "buy", "S0", "2", "--hold-seconds", "600"]).await?;
     let ballast = disks.iter().map(SmallDisk::fill).collect::<Result<Vec<_>>>()?;
     for id in REPLICAS {
-        cluster.wait_status(&format!("the disk of replica {id} is full")).await?;
+        cluster.wait_status(&format!("replica {id}'s disk is full")).await?;
     }
-    cluster.wait_status("too few replicas have space").await?;
-    // A restart needs room too.
+    cluster.wait_status("too few replicas have free disk space").await?;
+    // A restart needs disk space too.
     let follower = Name::Replica(cluster.follower().await?);
     cluster.kill(follower);
     cluster.restart(follower).await?;
@@ -102,7 +102,7 @@ async fn with_all_disks_full_only_new_writes_fail_until_there_is_room() -> Resul
     cluster.check(None).await.map(drop)
 }
 
-/// They would destroy objects of RocksDB that other threads still use.
+/// They would destroy RocksDB objects that other threads still use.
 #[tokio::test]
 async fn a_replica_whose_disk_fails_runs_no_exit_handlers() -> Result<()> {
     let mut cluster = Cluster::prepare("")?;
@@ -111,7 +111,7 @@ async fn a_replica_whose_disk_fails_runs_no_exit_handlers() -> Result<()> {
     let id = cluster.follower().await?;
     let name = Name::Replica(id);
     cluster.stop(name).await?;
-    // The GNU loader then writes down when it runs constructors and destructors.
+    // Makes the GNU loader log when it runs constructors and destructors.
     let report = cluster.directory().join("loader").display().to_string();
     cluster.launch_wrapped(&["env", "LD_DEBUG=libs", &format!("LD_DEBUG_OUTPUT={report}")], name, false)?;
     cluster.wait_ready(name).await?;
@@ -205,13 +205,13 @@ async fn snapshots_work_without_additional_threads() -> Result<()> {
 async fn no_voter_is_removed_if_the_majority_would_then_need_a_full_disk() -> Result<()> {
     let (cluster, disks) = start_on_small_disks(1).await?;
     let _ballast = disks[0].fill()?;
-    cluster.wait_status("the disk of replica 1 is full").await?;
+    cluster.wait_status("replica 1's disk is full").await?;
     let knows = || async {
         let url = cluster.admin_url(cluster.leader().await.ok()?) + "/admin/transfer";
         let response = cluster.client().post(url).json(&serde_json::json!({"to": 1})).send().await.ok()?;
         response.text().await.ok()?.contains("is full").then_some(())
     };
     wait_until("the leader refuses to hand over to the full replica", knows).await?;
-    cluster.run_refused(&["members", "remove", "2"], 5, "the disk of replica 1 is full").await?;
+    cluster.run_refused(&["members", "remove", "2"], 5, "replica 1's disk is full").await?;
     trade(&cluster, "20").await.map(drop)
 }

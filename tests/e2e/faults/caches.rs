@@ -93,7 +93,7 @@ async fn a_frontend_frozen_past_its_lease_delays_trades_once_and_returns_nothing
     let fixture = Fixture::start(AllowedFailures::Lost).await?;
     for _ in 0..2 {
         fixture.cluster.signal(SECOND, "STOP")?;
-        // The first trade waits until the lease of the frozen frontend expires, later ones do not wait.
+        // Only the first trade waits for the frozen frontend's lease to expire.
         fixture.first.wait_trades().await?;
         fixture.first.wait_undelayed_trades().await?;
         fixture.first.wait_lookups().await?;
@@ -147,7 +147,7 @@ async fn a_catalog_restores_100_000_deleted_stocks() -> Result<()> {
     for name in cluster.names() {
         cluster.launch(name, true)?;
     }
-    // In steps, because a slow machine needs longer for all of them than one wait may take.
+    // Wait in steps, because a single wait for all of them would time out on a slow machine.
     for stock in (0..LISTED).step_by(5_000).map(|number| format!("S{number}")) {
         wait_until(format!("{stock} is listed"), || async { cluster.stock(&stock).await.ok() }).await?;
     }

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 const YEAR_S: i64 = 365 * 86_400;
 
-/// Returns the URL of the basket.
+/// Returns the basket URL.
 async fn hold(cluster: &Cluster, seconds: u32) -> Result<String> {
     let body = json!({"lines": [{"name": "S1", "type": "buy", "quantity": 1}], "hold_seconds": seconds});
     let url = format!("{}/baskets", cluster.url());
@@ -30,7 +30,7 @@ async fn a_leader_whose_clock_jumps_by_a_year_changes_no_deadline() -> Result<()
         let wrong = leader % 3 + 1;
         let name = Name::Replica(leader % 3 + 1);
         let before = hold(&cluster, 3_600).await?;
-        // It also starts with that clock, so it has never known a better time.
+        // It also starts with that clock, so it never sees the correct time.
         cluster.kill(name);
         cluster.shim()?.set_clock(name, jump)?;
         cluster.restart(name).await?;

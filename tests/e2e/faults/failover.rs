@@ -1,4 +1,4 @@
-//! When a leader is replaced, and when not.
+//! When a leader is and is not replaced.
 
 use std::{
     fs,
@@ -37,7 +37,7 @@ async fn a_killed_leader_is_replaced_at_once() -> Result<()> {
     let events = cluster.events(successor).await?;
     ensure!(events.contains(&EventDetails::LeaderLost { leader: killed, exited: true }), "{events:?}");
     ensure!(events.contains(&EventDetails::Ready), "{events:?}");
-    // The events of a replica survive its crash.
+    // A replica's events survive a crash.
     cluster.restart(Name::Replica(killed)).await?;
     let events = cluster.events(killed).await?;
     for starts in [1, 2] {
@@ -82,12 +82,12 @@ async fn a_leader_transfers_leadership_before_it_stops() -> Result<()> {
     Ok(())
 }
 
-/// Timeouts that no pause of a busy machine reaches.
+/// Timeouts longer than any stall on a busy machine.
 const NEVER_IMPATIENT: &str = "raft.election_timeout_ms = 20000\nraft.leader_silence_ms = 20000";
 
 #[tokio::test]
 async fn a_suspended_follower_returns_without_an_election() -> Result<()> {
-    // Only the follower gets the product's short timeouts, so that an election can have no other cause than its return.
+    // Only the follower uses the short production timeouts, so only its return can cause an election.
     let mut cluster = Cluster::start_with(NEVER_IMPATIENT).await?;
     let leader = cluster.leader().await?;
     let away = REPLICAS.into_iter().find(|id| *id != leader).context("there is no follower")?;
@@ -95,7 +95,7 @@ async fn a_suspended_follower_returns_without_an_election() -> Result<()> {
     cluster.restart(Name::Replica(away)).await?;
     let before = term(&cluster, leader).await?;
     cluster.signal(Name::Replica(away), "STOP")?;
-    // It stays away until its election timer has run out, which takes at most four times `raft.election_timeout_ms`.
+    // It stays away until its election timer expires, which takes at most four times `raft.election_timeout_ms`.
     let (status, body) = cluster.trade("meanwhile", "S1", "buy", 1).await?;
     ensure!(status == 200, "{status} {body}");
     wait_until("the leader knows that it lags", || async {
@@ -126,7 +126,7 @@ async fn reconnects_to_a_dead_replica_are_limited_and_logged() -> Result<()> {
         _ => false,
     };
     recorded(&cluster, leader, is_loss).await?;
-    // Now they are turned away, as by a replica that waits to be taken in.
+    // Now they are rejected, as they would be by a replica waiting to join.
     let listener = TcpListener::bind(address).await?;
     let began = Instant::now();
     // Two replicas dial two links each, at most ten times a second.

@@ -21,7 +21,7 @@ async fn frontends(cluster: &Cluster) -> Result<Vec<FrontendStatus>> {
     Ok(serde_json::from_value(body["data"].take())?)
 }
 
-/// What the granter of its lease says about a holder.
+/// A holder's status, as reported by its lease granter.
 async fn problem(cluster: &Cluster, holder: Name) -> Result<String> {
     let status = if holder == Name::Catalog {
         cluster.health(cluster.leader().await?).await?.catalog

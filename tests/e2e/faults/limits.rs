@@ -12,7 +12,7 @@ use bazaar_harness::{Cluster, Name};
 use reqwest::StatusCode;
 use tokio::{io::AsyncWriteExt, net::TcpSocket};
 
-/// Runs a program as a user without other processes, to whom limits apply, but who may read and write all files.
+/// Runs a command as a user who has no other processes and is subject to limits, but can read and write all files.
 const AS_LIMITED_USER: [&str; 4] =
     ["setpriv", "--ruid=54321", "--bounding-set=-sys_resource,-sys_admin", "--inh-caps=-all"];
 const OPEN_FILES: usize = 256;
@@ -91,7 +91,7 @@ async fn a_slow_client_takes_a_bounded_amount_of_memory_for_each_connection() ->
             socket.set_recv_buffer_size(4_096)?;
             let mut stream = socket.connect(address).await?;
             stream.set_nodelay(true)?;
-            // The frontend may refuse the request before it has read all of it.
+            // The frontend may reject the request before reading all of it.
             let _ = stream.write_all(start.as_bytes()).await;
             streams.push(stream);
         }
@@ -116,7 +116,7 @@ async fn a_process_works_without_additional_threads() -> Result<()> {
     let tried = Command::new(AS_LIMITED_USER[0]).args(&AS_LIMITED_USER[1..]).arg("true").status()?;
     ensure!(tried.success(), "cannot run a process as another user; this needs root");
     let mut cluster = Cluster::prepare("")?;
-    // The first start shows how many threads the process has. The second one may not start more.
+    // The first run measures the thread count. The second is limited to that count.
     cluster.launch_wrapped(&AS_LIMITED_USER, Name::Catalog, true)?;
     cluster.wait_alive(Name::Catalog).await?;
     let threads = fs::read_dir(format!("/proc/{}/task", cluster.process(Name::Catalog)?.id()))?.count();
@@ -125,7 +125,7 @@ async fn a_process_works_without_additional_threads() -> Result<()> {
     let limit = format!("--nproc={threads}:{threads}");
     cluster.launch_wrapped(&[&["prlimit", &limit][..], &AS_LIMITED_USER].concat(), Name::Catalog, true)?;
     cluster.wait_alive(Name::Catalog).await?;
-    // Metrics are read on a thread for blocking work.
+    // Metrics are read on the blocking thread pool.
     cluster.metric(Name::Catalog, "process_open_fds").await?;
     Ok(())
 }

@@ -16,7 +16,7 @@ use serde_json::json;
 /// Longer than leases and elections. Without trades, only heartbeats keep the leader in contact with its followers.
 const IDLE_TIME: Duration = Duration::from_millis(1_500);
 const MISSED_ORDERS: u64 = 20_000;
-/// The missed orders take several seconds, which is longer than any timeout between replicas.
+/// Transferring the missed orders takes several seconds, longer than any timeout between replicas.
 const NARROW_KBIT_PER_S: u64 = 3_000;
 /// An order in a batch, and a single trade with its own messages and packet headers.
 const ORDER_BYTES: u64 = 70;
@@ -83,14 +83,14 @@ async fn trades_go_on_when_only_the_leader_is_far_away() -> Result<()> {
     trade_and_look_up(&cluster, "S0").await
 }
 
-/// How a follower gets what it has missed.
+/// How a follower catches up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Transfer {
     Log,
     Snapshot,
 }
 
-/// Kills a follower, places orders, and starts the follower again behind a narrow link, while a client trades.
+/// Kills a follower, places orders, and restarts the follower behind a low-bandwidth link while a client trades.
 async fn catches_up_without_sending_everything_twice(transfer: Transfer) -> Result<()> {
     let mut cluster = prepare(if transfer == Transfer::Snapshot { "raft.log_kept_entries = 10" } else { "" })?;
     cluster.launch_all().await?;
@@ -98,7 +98,7 @@ async fn catches_up_without_sending_everything_twice(transfer: Transfer) -> Resu
     let others: Vec<u64> = REPLICAS.into_iter().filter(|id| *id != follower).collect();
     cluster.kill(Name::Replica(follower));
     let first_missed = cluster.health(cluster.leader().await?).await?.last_log_index.map(|index| index + 1);
-    // Random keys, which cannot be compressed.
+    // Random keys are incompressible.
     let key = || format!("{:032x}", rand::random::<u128>());
     for _ in 0..MISSED_ORDERS / ORDERS_PER_BATCH {
         let batch = (0..ORDERS_PER_BATCH).map(|_| json!({ "key": key(), "name": "S1", "type": "buy", "quantity": 1 }));

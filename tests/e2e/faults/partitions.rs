@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 
 /// How long a test waits for a response that must not come.
 const NO_ANSWER_AFTER: Duration = Duration::from_secs(3);
-/// These tests allow no unplanned election, so the limits are longer than any pause of a busy machine. As with the defaults,
+/// These tests allow no unplanned election, so the timeouts exceed any stall on a busy machine. As with the defaults,
 /// an isolated leader still trusts its quorum when its successor is elected.
 const PATIENT: &str = "[raft]\nelection_timeout_ms = 1000\nleader_silence_ms = 1000\n";
 /// After this time a follower has missed every heartbeat and could have started several elections.
@@ -121,17 +121,17 @@ async fn refused(request: RequestBuilder) -> Result<Option<Value>> {
         Err(error) if error.is_timeout() => return Ok(None),
         answer => answer?,
     };
-    // Which of them it is depends on how much of its isolation the replica has noticed so far.
+    // Which one depends on how much of the partition the replica has detected.
     let refusals = [ErrorKind::OutcomeUnknown, ErrorKind::NoQuorum, ErrorKind::NoLeader, ErrorKind::NotLeader];
     ensure!(refusals.iter().any(|kind| body["error"]["kind"] == kind.as_str()), "{body}");
     Ok(Some(body))
 }
 
-/// Which links of the leader to cut.
+/// Which of the leader's links to cut.
 enum Cut {
-    /// Those to the other replicas.
+    /// Links to the other replicas.
     FromReplicas(Direction),
-    /// Those to all processes, in both directions.
+    /// Links to all processes, in both directions.
     FromAll,
 }
 
@@ -146,7 +146,7 @@ async fn cut_off_leader(cut: Cut) -> Result<()> {
         }
         Cut::FromAll => network.isolate(leader)?,
     }
-    // At once, when it still believes that it is the leader, and again later.
+    // Once immediately, while it still believes it is the leader, and again later.
     let mut answers = vec![("directly-1", fixture.check_refusals(old, "directly-1").await?)];
     let new = fixture.wait_leader_among(&others).await?;
     fixture.frontend.wait_trades().await?;
@@ -196,7 +196,7 @@ async fn a_leader_that_cannot_send_to_replicas_is_replaced_and_rejects_requests(
     cut_off_leader(Cut::FromReplicas(Direction::Out)).await
 }
 
-/// Cuts links of a follower until the leader has noticed it for some time. No election may follow.
+/// Cuts a follower's links until some time after the leader notices. This must not cause an election.
 async fn cut_off_follower(from_leader: bool, to_leader: bool, to_the_other: bool) -> Result<()> {
     let fixture = Fixture::start(1).await?;
     let (leader, followers) = fixture.cluster.leader_and_followers().await?;
@@ -262,10 +262,10 @@ async fn cut_off_catalog(from_all: bool) -> Result<()> {
         let followers: Vec<Name> = followers.into_iter().map(Name::Replica).collect();
         fixture.partition(&[CATALOG], &followers)?;
     }
-    // The first trade after the cut waits until all leases have expired, later ones do not wait.
+    // Only the first trade after the cut waits for all leases to expire.
     fixture.frontend.wait_trades().await?;
     fixture.catalog.wait_refused_lookup().await?;
-    // The leader serves the lookups that the catalog refuses.
+    // The leader serves the lookups that the catalog rejects.
     fixture.frontend.wait_lookups().await?;
     fixture.frontend.wait_undelayed_trades().await?;
     ensure!(fixture.cluster.leader().await? == leader, "another replica leads");
@@ -294,7 +294,7 @@ async fn a_frontend_cut_off_from_the_catalog_accepts_trades_and_returns_nothing_
     fixture.partition(&[FRONTEND], &[CATALOG])?;
     fixture.frontend.wait_lookups().await?;
     fixture.frontend.wait_trades().await?;
-    // The second frontend waited once, until the lease of the first one had expired.
+    // The second frontend waited once, for the first one's lease to expire.
     second.wait_undelayed_trades().await?;
     second.wait_lookups().await?;
     fixture.heal()?;
@@ -348,7 +348,7 @@ async fn the_majority_accepts_trades_and_the_minority_returns_nothing_stale() ->
 #[tokio::test]
 #[cfg_attr(not(feature = "root"), ignore = "needs root")]
 async fn a_listing_change_that_a_deposed_leader_has_taken_goes_to_its_successor() -> Result<()> {
-    // The old leader takes the change however late the request is.
+    // The old leader accepts the change however late the request is.
     let cluster = Cluster::start_on_network(1, "raft.election_timeout_ms = 2500").await?;
     let leader = cluster.leader().await?;
     cluster.network()?.partition(&[Name::Replica(leader)], &REPLICAS.map(Name::Replica))?;

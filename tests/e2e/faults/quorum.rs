@@ -47,7 +47,7 @@ async fn a_suspended_leader_returns_nothing_stale_when_it_resumes() -> Result<()
     let (status, body) = cluster.trade("meanwhile", "S3", "buy", 5).await?;
     ensure!(status == 200, "another leader should have accepted the trade: {status} {body}");
     cluster.signal(Name::Replica(suspended), "CONT")?;
-    // Ask the old leader as soon as it can respond. It must not deny the order.
+    // Query the old leader as soon as it can respond. It must not report the order as missing.
     let (status, body) = cluster.get(&format!("{}/orders/1", cluster.url_of(Name::Replica(suspended)))).await?;
     let has_stepped_back = ["not_leader", "no_leader", "no_quorum"].iter().any(|kind| body["error"]["kind"] == *kind);
     ensure!(has_stepped_back || body["data"]["key"] == "meanwhile", "the old leader answers {status} {body}");

@@ -47,7 +47,7 @@ impl Fixture {
         Ok((output.status.success(), String::from_utf8(output.stdout)?.trim().to_owned()))
     }
 
-    /// Appends a kilobyte to a file, and syncs the file if wanted.
+    /// Appends a kilobyte to a file and optionally fsyncs it.
     fn append(&self, file: &str, synced: bool) -> Result<bool> {
         let sync = if synced { "conv=notrunc,fsync" } else { "conv=notrunc" };
         Ok(self.run(&format!("dd if=/dev/zero of={file} bs=1k count=1 oflag=append status=none {sync}"))?.0)

@@ -85,7 +85,7 @@ async fn step(cluster: &Cluster, id: u64, step: &str, plan: &Value) -> Result<Re
     Ok(cluster.client().post(url).json(&body).send().await?)
 }
 
-/// Checks that a replica has rejected a step for this reason.
+/// Checks that a replica rejected a step for this reason.
 async fn conflicts(response: Response, reason: &str) -> Result<()> {
     read_error(response, ErrorKind::MembershipConflict, reason).await.map(drop)
 }
@@ -93,7 +93,7 @@ async fn conflicts(response: Response, reason: &str) -> Result<()> {
 #[tokio::test]
 async fn repeated_and_simultaneous_inits_create_one_cluster() -> Result<()> {
     let mut cluster = three_new_replicas().await?;
-    // Two at the same time, and one afterwards.
+    // Two concurrently, then one more.
     let calls = [cluster.start_bazaar("init-a", &["init"])?, cluster.start_bazaar("init-b", &["init"])?];
     for call in calls {
         wait_success(call).await?;
@@ -116,7 +116,7 @@ async fn repeated_and_simultaneous_inits_create_one_cluster() -> Result<()> {
 async fn init_needs_all_replicas() -> Result<()> {
     let mut cluster = three_new_replicas().await?;
     cluster.kill(Name::Replica(2));
-    cluster.run_refused(&["init", "--wait-s", "0"], 3, "replica 2 does not respond").await?;
+    cluster.run_refused(&["init", "--wait-s", "0"], 3, "replica 2 is not responding").await?;
     ensure!(bootstrap_status(&cluster, 1).await?["prepared"].is_null(), "replica 1 accepted a plan without replica 2");
     cluster.launch(Name::Replica(2), false)?;
     let output = init(&cluster).await?;
@@ -139,7 +139,7 @@ async fn a_wiped_replica_does_not_vote_even_after_another_init() -> Result<()> {
     cluster.launch(Name::Replica(2), false)?;
     cluster.wait_role(2, "joining").await?;
     cluster.launch_wrapped(&["env", "BAZAAR_LOG=info,openraft=info"], Name::Replica(3), false)?;
-    // It asks repeatedly, so the second request shows that the first one failed.
+    // It retries, so a second request shows that the first one failed.
     wait_until("replica 3 asks for votes a second time", || async {
         let log = cluster.process(Name::Replica(3)).ok()?.output();
         (log.matches("new pre-candidate").count() > 1).then_some(())
@@ -172,7 +172,7 @@ async fn init_completes_an_interrupted_prepare() -> Result<()> {
     for id in [1, 2] {
         step(&cluster, id, "prepare", &plan).await?.error_for_status()?;
     }
-    // The plan survives a restart. The replica rejects other plans, and does not begin before all replicas have agreed.
+    // The plan survives a restart. The replica rejects other plans and does not start until all replicas agree.
     cluster.kill(Name::Replica(2));
     cluster.launch(Name::Replica(2), false)?;
     cluster.wait_role(2, "joining").await?;
@@ -194,7 +194,7 @@ async fn init_completes_an_interrupted_begin_without_a_wiped_replica() -> Result
     }
     step(&cluster, 1, "begin", &plan).await?.error_for_status()?;
     wipe(&mut cluster, 3).await?;
-    // A late request of the interrupted init names the deleted data directory.
+    // A delayed request from the interrupted init refers to the deleted data directory.
     for late in ["prepare", "begin"] {
         conflicts(step(&cluster, 3, late, &plan).await?, "has a new data directory").await?;
     }

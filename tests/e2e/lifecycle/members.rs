@@ -59,10 +59,10 @@ async fn a_cluster_grows_to_five_and_shrinks_to_three_under_load() -> Result<()>
         cluster.wait_ready(Name::Replica(id)).await?;
     }
     ensure!(voters(&members(&cluster).await?) == [1, 2, 3, 4, 5]);
-    // Replica 5 is not in the configuration that frontend and catalog have read. They learn about it from the leader.
+    // Replica 5 is not in the configuration that the frontend and catalog loaded. They discover it via the leader.
     cluster.transfer(5).await?;
     clients.trade_more().await?;
-    // Five replicas tolerate the failure of two.
+    // Five replicas tolerate two failures.
     cluster.kill(Name::Replica(1));
     cluster.kill(Name::Replica(2));
     clients.trade_more().await?;
@@ -139,7 +139,7 @@ async fn the_last_voter_cannot_be_removed() -> Result<()> {
 async fn a_replica_that_the_leader_cannot_reach_is_not_added() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     cluster.write_config(&[1, 2, 3, 4])?;
-    // Listens at another address than the configuration says, as if behind a firewall.
+    // Listens on a different address from the configured one, as if behind a firewall.
     let elsewhere = format!("BAZAAR_ORDER_PEERS={}", cluster.reached_at(Name::Replica(5), true)?);
     cluster.launch_wrapped(&["env", &elsewhere], Name::Replica(4), false)?;
     cluster.wait_role(4, "joining").await?;
@@ -169,7 +169,7 @@ async fn changes_that_depend_on_a_dead_replica_are_rejected() -> Result<()> {
     check_error(
         &post("/admin/members", remove).await?,
         ErrorKind::MembershipConflict,
-        "only 1 of 2 voters would work",
+        "only 1 of 2 voters would be healthy",
     )?;
     let transfer = post("/admin/transfer", serde_json::json!({ "to": followers[0] })).await?;
     check_error(&transfer, ErrorKind::TransferFailed, &format!("replica {}", followers[0]))?;

@@ -19,7 +19,7 @@ async fn start_replicas(cluster: &mut Cluster) -> Result<()> {
     cluster.leader().await.map(drop)
 }
 
-/// Sets all replicas back by ten trades. The catalog returns after `new_trades` others.
+/// Rolls all replicas back by ten trades. The catalog returns after `new_trades` more.
 async fn roll_back(new_trades: u64) -> Result<()> {
     let mut cluster = Cluster::start().await?;
     let replicas = REPLICAS.map(Name::Replica);
@@ -69,14 +69,12 @@ async fn an_empty_cluster_takes_the_place_of_a_lost_one_only_on_purpose_and_dele
     ensure!(!status.contains("bazaar init"), "{status}");
     cluster.run_refused(&["init"], 5, "has run here").await?;
 
-    // Without any process that remembers, only a person can create a cluster. It stops when the catalog is back.
+    // If no process remembers the old cluster, only an operator can create one. It stops when the catalog returns.
     cluster.stop(Name::Catalog).await?;
     cluster.kill(Name::Frontend(1));
-    // The replicas remember a process for a moment, and 'init' would then fail for the same reason as above.
+    // The replicas briefly remember a process, so 'init' would fail for the same reason as above.
     cluster.wait_status("bazaar init").await?;
-    cluster
-        .run_refused(&["init", "--unattended", "--wait-s", "1"], 3, "the catalog does not reach the replicas")
-        .await?;
+    cluster.run_refused(&["init", "--unattended", "--wait-s", "1"], 3, "the catalog cannot reach the replicas").await?;
     wait_until("the cluster is created", || async { cluster.run_bazaar("init", &["init"]).await.ok() }).await?;
     cluster.leader().await?;
     cluster.launch(Name::Catalog, false)?;

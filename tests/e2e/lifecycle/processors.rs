@@ -1,4 +1,4 @@
-//! The binaries run on CPUs without optional instructions, such as the generic ones of virtual machines.
+//! The binaries run on CPUs without instruction set extensions, such as generic virtual CPUs.
 
 use std::env::consts::ARCH;
 
@@ -9,7 +9,7 @@ use bazaar_harness::{Cluster, Name, wait_until};
 #[cfg_attr(not(feature = "qemu"), ignore = "needs qemu-user")]
 async fn a_cluster_trades_and_fails_over_on_the_simplest_processor() -> Result<()> {
     let processor = if ARCH == "aarch64" { "cortex-a53" } else { "qemu64" };
-    // The harness puts `env` before the program. The shell takes that word as `$0`, so qemu gets the program itself.
+    // The harness prefixes the binary with `env`. The shell consumes that as `$0`, so qemu gets the binary itself.
     let emulate = format!(r#"exec qemu-{ARCH} -cpu {processor} "$@""#);
     let mut cluster = Cluster::prepare("")?;
     for name in [1, 2, 3].map(Name::Replica).into_iter().chain([Name::Catalog, Name::Frontend(1)]) {

@@ -13,7 +13,7 @@ use bazaar_harness::{
 #[cfg_attr(not(feature = "jq"), ignore = "needs jq")]
 async fn the_data_directories_and_backups_of_all_releases_can_be_used() -> Result<()> {
     program("jq").context("jq not found (Debian: jq)")?;
-    // The released files have fixed addresses on this host, so other checkouts must wait until this test has ended.
+    // The released files use fixed addresses on this host, so other checkouts must wait for this test to finish.
     let reserve = || async { TcpListener::bind("127.46.0.1:28079").ok() };
     let _reservation = wait_until("no other checkout runs this test", reserve).await?;
     let mut check = Command::new(project().join("scripts/build/freeze"));

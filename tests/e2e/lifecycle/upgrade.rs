@@ -7,24 +7,24 @@ use anyhow::{Context, Result, ensure};
 use bazaar_harness::{Cluster, Name, cluster::wait_success, wait_until};
 use serde_json::{Value, json};
 
-/// The directory with the binaries of the earlier version.
+/// The directory containing the earlier version's binaries.
 const PREVIOUS: &str = "BAZAAR_PREVIOUS_PROGRAMS";
 /// More requests than a test can send. SIGTERM ends the workload, which then still checks its orders.
 const ENDLESS: &str = "100000000";
 const TRADES: usize = 100;
 
-/// Sends a trade without the check against the API description, which changes with the upgrade.
+/// Sends a trade without validating against the API description, which changes with the upgrade.
 async fn trade(cluster: &Cluster, trade: Value) -> Result<(u16, Value)> {
     let answer = cluster.client().post(format!("{}/orders", cluster.url())).json(&trade).send().await?;
     Ok((answer.status().as_u16(), answer.json().await?))
 }
 
-/// The number of acknowledged orders in the file of a workload, which creates it with the first one.
+/// The number of acknowledged orders in a workload's file. The file is created with the first order.
 fn acknowledged(records: &Path) -> usize {
     std::fs::read_to_string(records).unwrap_or_default().lines().count()
 }
 
-/// Starts a cluster of the earlier version.
+/// Starts a cluster running the earlier version.
 async fn start_previous() -> Result<Cluster> {
     let previous =
         std::env::var_os(PREVIOUS).with_context(|| format!("{PREVIOUS} is not set; run scripts/check/upgrade"))?;

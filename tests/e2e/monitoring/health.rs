@@ -41,7 +41,7 @@ async fn a_follower_that_gets_heartbeats_but_no_entries_is_not_a_spare() -> Resu
     let batch = cluster.client().post(format!("{}/orders/batch", cluster.url())).json(&json!({ "orders": orders }));
     batch.send().await?.error_for_status()?;
     cluster.wait_status("cannot lose another replica").await?;
-    // The status shows one problem for each replica, and the test of the link fails too.
+    // The status shows one problem per replica, and the link test fails too.
     wait_until("the leader reports the missing entry", || async {
         let problems = cluster.health(cluster.leader().await.ok()?).await.ok()?.problems;
         problems.into_iter().find(|found| found.id == id && found.problem.contains("has not stored"))
@@ -82,7 +82,7 @@ async fn a_disk_that_is_slow_or_hangs_is_noticed_without_trades() -> Result<()> 
         (600_000, "cannot lose another replica", "is not completing writes"),
     ] {
         cluster.shim()?.slow_syncs(Name::Replica(id), Some(delay_ms))?;
-        cluster.wait_status(&format!("{spare}; the disk of replica {id} {problem}")).await?;
+        cluster.wait_status(&format!("{spare}; replica {id}'s disk {problem}")).await?;
     }
     Ok(())
 }
@@ -97,7 +97,7 @@ async fn the_leadership_moves_on_slow_disks() -> Result<()> {
         cluster.shim()?.slow_syncs(Name::Replica(id), Some(500))?;
     }
     for id in 1..=3 {
-        cluster.wait_status(&format!("the disk of replica {id} is slow")).await?;
+        cluster.wait_status(&format!("replica {id}'s disk is slow")).await?;
     }
     // The first attempt can come before the leader has heard of the other disks.
     wait_until("a transfer is reported as a success", || async {

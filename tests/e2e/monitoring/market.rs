@@ -20,7 +20,7 @@ async fn post(cluster: &Cluster, token: &str, path: &str, body: Value) -> Result
     Ok(())
 }
 
-/// Waits until these are all buttons in an element.
+/// Waits until an element has exactly these buttons.
 async fn wait_for_buttons(page: &Browser, css: &str, actions: &str) -> Result<()> {
     let buttons = format!("[...document.querySelector('{css}').querySelectorAll('button')]");
     let are_equal = format!("{buttons}.map((button) => button.dataset.action).join(' ') === '{actions}'");
@@ -89,7 +89,7 @@ async fn an_account_finds_holds_confirms_and_returns_a_ticket() -> Result<()> {
     page.eval("[Date, performance].forEach((clock) => { const real = clock.now.bind(clock); clock.now = () => real() + 864e5 })").await?;
     page.replace_text("#quantity", "2").await?;
     for (action, result) in [("cancel", "has no positions"), ("confirm", "WW 2 0")] {
-        // Each list is renewed by itself, which can move the button. A click could then miss it, but a key cannot.
+        // Each list refreshes independently, which can move the button. A click could miss it, but a key press cannot.
         page.wait_for_text("#stocks", "5.00 9").await?;
         page.send_keys("[data-action=add]", "\u{e007}").await?;
         page.click("[data-action=hold]").await?;
@@ -106,7 +106,7 @@ async fn an_account_finds_holds_confirms_and_returns_a_ticket() -> Result<()> {
         page.wait_for_text("#holds", &format!("No open holds of {account}.")).await?;
     }
     wait_for_buttons(page, "#stocks", "sell add").await?;
-    // No quantity means the rest.
+    // Omitting the quantity means the remainder.
     for (quantity, result) in [("1", "WW 1 0"), ("", "has no positions")] {
         page.click("[data-action=return]").await?;
         page.send_keys("#return-quantity", &format!("{quantity}\u{e007}")).await?;
@@ -203,7 +203,7 @@ async fn bound_tokens_and_anonymous_readers_see_nothing_of_other_accounts() -> R
     page.wait_for_text("#holds", "No open holds").await?;
     page.send_keys("#token", "alice\u{e007}").await?;
     page.wait_for_text("#positions", "S1 5 5").await?;
-    // Another token made one of the account's two holds, and one of its two orders.
+    // Another token created one of the account's two holds and one of its two orders.
     wait_for_buttons(page, "#holds", "confirm change cancel").await?;
     wait_for_buttons(page, "#orders", "return").await?;
     page.click(CLUSTER_VIEW).await?;

@@ -88,7 +88,7 @@ fn metric_names_follow_prometheus_conventions() {
     }
 }
 
-/// All files below a directory, without hidden files, `target` and `data`.
+/// All files under a directory, excluding hidden files, `target` and `data`.
 fn files(directory: &Path, found: &mut Vec<PathBuf>) -> Result<()> {
     for entry in fs::read_dir(directory)? {
         let path = entry?.path();
@@ -200,7 +200,7 @@ fn shown(text: &str) -> BTreeMap<&str, (&str, &str)> {
     shown
 }
 
-/// These metrics appear only after a refused request, or with TLS.
+/// These metrics appear only after a rejected request, or with TLS.
 const SHOWN_WITH_SECURITY: [&str; 2] = ["bazaar_auth_refusals_total", "bazaar_tls_certificate_not_after_seconds"];
 
 /// Checks that a process exports exactly the metrics of these tables.
@@ -224,7 +224,7 @@ async fn require_tables(cluster: &Cluster, name: Name, tables: &[Table]) -> Resu
 #[tokio::test]
 async fn processes_export_exactly_the_documented_metrics() -> Result<()> {
     let cluster = Cluster::start().await?;
-    // The metric for errors appears with the first error.
+    // The error metric appears with the first error.
     let client = cluster.client();
     let missing = client.get(format!("{}/stocks/NotListed", cluster.url())).send().await?;
     assert_eq!(missing.status(), 404);

@@ -77,7 +77,7 @@ impl Fixture {
         Ok(())
     }
 
-    /// Steps through the newest failover, in which the leader `lost` was killed, with the keyboard.
+    /// Uses the keyboard to step through the latest failover, in which the leader `lost` was killed.
     async fn replay(&self, lost: u64) -> Result<()> {
         const CURRENT: &str = ".step[aria-current]";
         let page = &self.browser;
@@ -227,7 +227,7 @@ async fn a_visitor_trades_with_a_quantity_and_reads_the_result_in_words() -> Res
     let refused = format!("{answer} === 'insufficient quantity: 999988 available'");
     page.wait_for("the page shows the error of the API", &refused).await?;
 
-    // Without a majority, the trade waits. A second click does not make another one.
+    // Without a majority, the trade waits. A second click does not send another.
     // The page would give up after 15 seconds, so its timeout is turned off.
     page.eval("void (AbortSignal.timeout = () => new AbortController().signal)").await?;
     page.replace_text("#quantity", "1").await?;
@@ -287,7 +287,7 @@ async fn the_page_shows_what_the_token_permits() -> Result<()> {
 #[cfg_attr(not(feature = "browser"), ignore = "needs a browser")]
 async fn the_page_keeps_the_key_of_an_undecided_trade() -> Result<()> {
     const BUY: &str = "[data-key=S0] [data-action=buy]";
-    /// The next trade happens, but the page does not get the response.
+    /// The next trade is applied, but its response is lost.
     const LOSE_ANSWER: &str = "((real) => { window.fetch = async (path, options) => {
         const answer = await real(path, options);
         if (path !== '/orders') return answer;

@@ -17,7 +17,7 @@ const README_WIDTH: u64 = 1_280;
 const FRAME_EVERY: Duration = Duration::from_millis(400);
 const SELECTED: &str = "#part-cluster [aria-pressed=true]";
 
-/// A cluster of `bazaar cluster`, and a browser that shows its dashboard with the controls.
+/// A local cluster, and a browser showing its dashboard with the controls.
 struct Playground {
     page: Browser,
     local: Local,
@@ -29,7 +29,7 @@ impl Playground {
         let screenshots = env::var_os(SCREENSHOTS).map(PathBuf::from);
         let mut prepared = Cluster::prepare("")?;
         if screenshots.is_some() {
-            // The pictures show how long the failover has taken.
+            // The screenshots show how long the failover took.
             prepared = prepared.with_product_timeouts()?;
         }
         let local = Local { prepared };
@@ -49,7 +49,7 @@ impl Playground {
         self.page.wait_for(verbs, &format!("{buttons}.map((it) => it.dataset.verb).join(' ') === '{verbs}'")).await
     }
 
-    /// Presses a button, as soon as the previous command has ended.
+    /// Presses a button once the previous command finishes.
     async fn press(&self, verb: &str) -> Result<()> {
         self.page.click(&format!("[data-verb={verb}]:not([aria-disabled])")).await
     }
@@ -74,7 +74,7 @@ impl Playground {
         self.page.wait_for("all fits", &format!("{log} + scrollY <= innerHeight && {step} <= {list} + 1")).await
     }
 
-    /// Records a scene for the README, if pictures are wanted.
+    /// Records a scene for the README, if screenshots are enabled.
     async fn film(&self, scene: u32, frames: u32) -> Result<()> {
         let Some(directory) = &self.screenshots else { return Ok(()) };
         let mut ticks = tokio::time::interval(FRAME_EVERY);
@@ -261,7 +261,7 @@ async fn an_open_page_agrees_with_the_cluster_after_every_command() -> Result<()
 
     page.click("#log a.cell[tabindex='0']").await?;
     page.wait_for_text("#entry", "Entry").await?;
-    // A page without a frontend is marked as outdated, and so claims nothing.
+    // Without a frontend, the page is marked as stale and so claims nothing.
     after("cluster reset --yes", &[], None).await?;
     after("cluster start", &REPLICAS, None).await?;
     page.wait_for_text("#failovers", "No failover yet").await?;

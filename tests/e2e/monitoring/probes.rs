@@ -22,7 +22,7 @@ async fn every_listener_has_a_liveness_and_a_readiness_probe_with_a_reason() -> 
     for listener in &all {
         for path in ["livez", "readyz"] {
             let url = format!("{listener}/{path}");
-            // On a busy machine, the catalog can be without a lease for a moment.
+            // On a busy machine, the catalog can briefly lose its lease.
             wait_until(format!("{url} answers 200"), || async {
                 probe(&cluster, &url).await.ok().filter(|(status, _)| *status == StatusCode::OK)
             })
@@ -41,7 +41,7 @@ async fn every_listener_has_a_liveness_and_a_readiness_probe_with_a_reason() -> 
         .collect();
     for listener in &left {
         let url = format!("{listener}/readyz?trading=true");
-        // Another reason can come first, such as a lease that has expired before the loss of the quorum is noticed.
+        // Another reason can come first, such as a lease expiring before the quorum loss is detected.
         let (kind, reason) = if *listener == cluster.url_of(Name::Catalog) {
             (ErrorKind::NoLeader, "has no lease")
         } else if cluster.http_urls(Name::Frontend(1)).contains(listener) {

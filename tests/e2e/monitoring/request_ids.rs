@@ -43,7 +43,7 @@ async fn a_slow_trade_is_logged_with_its_id_by_every_process() -> Result<()> {
     // Only frontends that may have cached the stock get an invalidation.
     let url = format!("{}/stocks/S1", cluster.url_of(Name::Frontend(2)));
     // A suspended frontend delays a trade until its lease expires. On a busy machine, that can happen before the trade
-    // arrives, so go on until the catalog has really waited.
+    // arrives, so retry until the catalog actually waits.
     let attempts = std::cell::Cell::new(0);
     let id = &wait_until("a trade has waited for the second frontend", || async {
         let lookup = cluster.client().get(&url).send().await.ok()?;
@@ -52,7 +52,7 @@ async fn a_slow_trade_is_logged_with_its_id_by_every_process() -> Result<()> {
         cluster.signal(Name::Frontend(2), "STOP").unwrap();
         assert_eq!(trade(&cluster, &id).await.unwrap(), StatusCode::OK);
         cluster.signal(Name::Frontend(2), "CONT").unwrap();
-        // A line can reach the log a moment after the response.
+        // A line can be logged shortly after the response.
         let logged = wait_line(&cluster, Name::Catalog, &id, "trades were delayed by slow cache invalidation");
         tokio::time::timeout(std::time::Duration::from_secs(2), logged).await.is_ok().then_some(id.clone())
     })

@@ -114,7 +114,7 @@ const JOINING_ADMIN: &[Rule] = &[
     (&["POST /admin/join"], REPLICA, None),
 ];
 
-/// The replica that waits to join.
+/// The replica waiting to join.
 const JOINING: u64 = 4;
 const PLAYGROUND_TOKEN: &str = "0123456789abcdef0123456789abcdef";
 /// What a caller can send as its token, and the scopes that it gets.
@@ -134,7 +134,7 @@ enum Certificate {
     /// The caller does not use TLS.
     Plain,
     Missing,
-    /// That of the operator of another cluster.
+    /// Another cluster's operator certificate.
     Foreign,
     Frontend,
     Catalog,
@@ -160,9 +160,9 @@ enum Scope {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Way {
     Direct,
-    /// A browser sends a `POST` for a page of another site.
+    /// A cross-site `POST` from a browser (CSRF).
     OtherSite,
-    /// Another site has made its own name resolve to the listener. With TLS, the browser would refuse the certificate.
+    /// DNS rebinding: another site's name resolves to the listener. With TLS, the browser would reject the certificate.
     OtherName,
 }
 
@@ -231,7 +231,7 @@ impl Settings {
     }
 }
 
-/// Starts a cluster with all routes: with the dashboard's buttons, and with a replica that waits to join.
+/// Starts a cluster that exposes every route, including the dashboard controls and a replica waiting to join.
 async fn start(settings: Settings, directory: &TempDir) -> Result<Cluster> {
     let mut cluster = settings.prepare(directory)?;
     fs::write(directory.path().join("playground-token"), PLAYGROUND_TOKEN)?;
@@ -267,7 +267,7 @@ fn connectors(cluster: &Cluster, settings: Settings) -> Result<Vec<(Certificate,
     Ok(all)
 }
 
-/// Adds what the first group of `path` matches in the source files of a directory.
+/// Adds the matches of the first capture group of `path` in a directory's source files.
 fn add_paths(directory: &Path, path: &Regex, paths: &mut BTreeSet<String>) -> Result<()> {
     for entry in fs::read_dir(directory)? {
         let file = entry?.path();
@@ -282,7 +282,7 @@ fn add_paths(directory: &Path, path: &Regex, paths: &mut BTreeSet<String>) -> Re
     Ok(())
 }
 
-/// Replaces each parameter of a path with 1, which is a valid number, name and key.
+/// Replaces each path parameter with 1, which is a valid number, name and key.
 fn filled(path: &str) -> String {
     path.split('/').map(|part| if part.starts_with('{') { "1" } else { part }).collect::<Vec<_>>().join("/")
 }
@@ -408,7 +408,7 @@ impl Table {
                 Ok(_) => true,
                 Err(CallError::Api(error)) if error.kind == ErrorKind::Forbidden => false,
                 Err(CallError::Api(error)) if error.kind == ErrorKind::MembershipConflict && id == JOINING => false,
-                // A stranger gets no further than the TLS handshake.
+                // An untrusted caller gets no further than the TLS handshake.
                 Err(_) if self.settings.tls && matches!(certificate, Plain | Missing | Foreign) => false,
                 Err(error) => bail!("peers of replica {id}, {certificate:?}: {error:?}"),
             };
@@ -439,7 +439,8 @@ async fn check_table(settings: Settings, is_complete: bool) -> Result<()> {
             let known: BTreeSet<_> = rows().filter_map(|(route, _)| route.split('?').next().map(filled)).collect();
             let found = find_routes(&cluster, url, source).await?;
             table.wrong.extend(found.difference(&known).map(|route| format!("{listener}: add a rule for {route}")));
-            // The frontend drops a final slash, so its source need not name such a path. `try_route` fails if it is gone.
+            // The frontend strips a trailing slash, so its source need not list such a path. `try_route` fails if it is
+            // gone.
             let missing = known.difference(&found).filter(|route| !route.ends_with('/'));
             table.wrong.extend(missing.map(|route| format!("{listener}: {route} was not found")));
             let (_, address) = url.split_once("://").context("the URL has no scheme")?;

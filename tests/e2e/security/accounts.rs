@@ -1,4 +1,4 @@
-//! What tokens see and change of other tokens and accounts. The token `alice` is bound to the account of that name.
+//! Isolation between tokens and between accounts. The token `alice` is bound to the account of that name.
 
 use std::fs;
 
@@ -34,7 +34,7 @@ fn trade(account: Option<&str>) -> Value {
     json!({"name": "S1", "type": "buy", "quantity": 1, "account": account})
 }
 
-/// A buy of one unit in each form of request.
+/// A one-unit buy in each request form.
 fn buys(cluster: &Cluster, account: Option<&str>) -> [RequestBuilder; 5] {
     let legacy = json!({"stock_name": "S1", "trade_type": "buy", "quantity": 1, "account": account});
     let field = account.map(|account| format!("&account={account}")).unwrap_or_default();
@@ -49,7 +49,7 @@ fn buys(cluster: &Cluster, account: Option<&str>) -> [RequestBuilder; 5] {
     ]
 }
 
-/// Checks the status and the reason of a refusal. Errors in the legacy forms have no kind.
+/// Checks a rejection's status and reason. Legacy errors have no kind.
 async fn is_refused(request: RequestBuilder, status: u16, reason: &str) -> Result<()> {
     let response = request.send().await?;
     assert_eq!(response.status(), status, "{}", response.url());
@@ -62,7 +62,7 @@ async fn tokens_change_only_their_own_accounts_baskets_and_orders() -> Result<()
     for account in ["alice", "bob"] {
         data(post(cluster, "/baskets").bearer_auth("till").json(&hold(Some(account)))).await?;
     }
-    let other_token = (ErrorKind::Forbidden, "only the token that made this");
+    let other_token = (ErrorKind::Forbidden, "only the token that created this");
     for (path, for_alice, permitted) in [
         ("/baskets/1/confirm", other_token, "till"),
         ("/orders/1/returns", other_token, "boss"),
@@ -120,7 +120,7 @@ async fn bound_tokens_and_anonymous_readers_see_no_other_account() -> Result<()>
         for path in ["/orders", "/orders?name=S1", "/orders?order=desc", "/baskets"] {
             assert_eq!(column(&data(read(path)).await?, "account"), json!([token]), "{path}");
         }
-        // The first order and the first hold are hidden, so no cursor may name them.
+        // The first order and the first hold are hidden, so no cursor may reveal them.
         for path in ["/orders?name=S1&limit=1", "/baskets?limit=1"] {
             let page: Value = read(path).send().await?.json().await?;
             assert_eq!(
@@ -190,7 +190,7 @@ async fn an_admin_cancels_what_one_token_holds() -> Result<()> {
     .await?;
     let said =
         cluster.run_bazaar("cancel", &["basket", "holds", "--made-by", "alice", "--cancel", "--token", "boss"]).await?;
-    // A command that takes long first prints what it waits for.
+    // A slow command first prints what it is waiting for.
     assert_eq!(said.lines().last(), Some("cancelled 2 holds"));
     assert_eq!(column(&data(get(cluster, "/baskets").bearer_auth("boss")).await?, "id"), json!([2]));
     Ok(())

@@ -1,4 +1,4 @@
-//! The log records who requested an operator action, and whose credentials were refused.
+//! The log records who requested an operator action and whose credentials were rejected.
 
 use anyhow::{Result, ensure};
 use bazaar_harness::{Cluster, Name, refusal::read_error};

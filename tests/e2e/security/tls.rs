@@ -90,16 +90,16 @@ async fn connections_without_the_right_certificate_are_rejected() -> Result<()> 
     let frontend = (cluster.certificate("frontend.pem"), cluster.certificate("frontend.key"));
     let frontend = Connector::load(ca, Some(frontend))?.client_builder().build()?;
     let transfer = frontend.post(format!("{}/admin/transfer", cluster.admin_url(1))).body("{\"to\":2}").send().await?;
-    read_error(transfer, ErrorKind::Forbidden, "the certificate of frontend does not permit").await?;
+    read_error(transfer, ErrorKind::Forbidden, "the frontend certificate does not permit").await?;
     let read = frontend.get(format!("{}/admin/raft", cluster.admin_url(1))).send().await?;
     ensure!(read.status() == 200, "{}", read.status());
     let link = frontend.get(format!("{}/link/catalog", cluster.url_of(Name::Replica(1)))).send().await?;
-    read_error(link, ErrorKind::Forbidden, "the certificate of frontend does not permit").await?;
-    // Clients need no certificate, but must know the CA.
+    read_error(link, ErrorKind::Forbidden, "the frontend certificate does not permit").await?;
+    // Clients need no certificate, but must trust the CA.
     let without = bazaar_runtime::security::tls::http_client().build()?;
     check_reason(&format!("{:?}", without.get(format!("{}/stocks/S1", cluster.url())).send().await), "UnknownIssuer")?;
     let url = cluster.url();
-    // In a directory without a configuration that names the CA.
+    // Run in a directory where no configuration specifies the CA.
     let mut query = Command::new(binary("bazaar"));
     let output = query.args(["query", "S1", "--url", &url]).current_dir(cluster.data(Name::Catalog)).output()?;
     let error = String::from_utf8_lossy(&output.stderr);
@@ -137,7 +137,7 @@ async fn operators_and_experiments_need_a_token_with_the_right_scope() -> Result
     let bench =
         ["bench", "--duration-s", "1", "--warm-up-s", "0", "--connections", "4", "--stock", "New", "--token", "shop"];
     cluster.run_bazaar("bench", &bench).await?;
-    // The tour adds a stock of its own, which only an admin may do.
+    // The tour adds its own stock, which only an admin may do.
     cluster.run_refused(&["tour", "--yes", "--token", "till"], 5, "lacks the scope 'admin'").await?;
     cluster.run_bazaar("tour", &["tour", "--yes", "--token", "owner"]).await?;
     Ok(())

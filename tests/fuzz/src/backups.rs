@@ -55,8 +55,8 @@ impl Write for Written {
     }
 }
 
-/// The first byte selects what the others are: an archive, an archive without checksums, choices for a valid archive,
-/// or choices for an archive with one changed byte.
+/// The first byte selects how to interpret the rest: an archive, an archive without checksums, choices for a valid
+/// archive, or choices for an archive with one changed byte.
 pub(crate) fn backups(bytes: &[u8]) -> bool {
     let Some((kind, rest)) = selected(bytes, KINDS) else { return false };
     match kind {

@@ -17,7 +17,7 @@ use crate::{round_trip, selected, stock, with_selector};
 
 /// Two kinds of stored records, and sequences of messages.
 const KINDS: usize = 3;
-/// Long after the silence at the start.
+/// Long after the startup silence.
 const NOW: MonotonicTime = MonotonicTime::from_millis(3_600_000);
 
 /// Panics if it finds a bug. Returns whether any input was accepted.
@@ -30,7 +30,7 @@ pub(crate) fn catalog_messages(bytes: &[u8]) -> bool {
     }
 }
 
-/// Each message follows one byte for its kind and two bytes for its length.
+/// Each message is prefixed with a one-byte kind and a two-byte length.
 fn messages(mut bytes: &[u8]) -> bool {
     let mut mirror = Mirror::new(LeaseConfig::default(), InventoryCopy::default(), MonotonicTime::ZERO);
     let mut accepted = false;
@@ -75,7 +75,7 @@ fn inventory(mirror: &mut Mirror, record: &[u8]) -> bool {
     true
 }
 
-/// No frontend has a lease, so the change is exposed at once.
+/// No frontend has a lease, so the change is exposed immediately.
 fn expose(mirror: &mut Mirror, change: Change) {
     let through = change.through;
     assert!(mirror.begin(change).is_empty());

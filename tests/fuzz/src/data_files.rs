@@ -31,7 +31,7 @@ thread_local! {
     static DIRECTORY: TempDir = TempDir::new().expect("a temporary directory can be created");
 }
 
-/// The first byte selects the file, the others are its content when the replica starts.
+/// The first byte selects the file; the rest is its content at startup.
 pub(crate) fn data_files(bytes: &[u8]) -> bool {
     let Some((kind, content)) = selected(bytes, KINDS) else { return false };
     let directory = DIRECTORY.with(|directory| directory.path().to_owned());
@@ -49,7 +49,7 @@ fn write(directory: &Path, file: &str, content: &[u8]) -> PathBuf {
     path
 }
 
-/// An accepted identity changes only its number of starts. A rejected file is not changed.
+/// An accepted identity changes only its start count. A rejected file is not changed.
 fn identity(directory: &Path, content: &[u8]) -> bool {
     let file = write(directory, "identity.json", content);
     let Ok(first) = Identity::establish(directory, REPLICA, None) else {

@@ -82,11 +82,11 @@ fn checked_round_trip<T: Serialize + DeserializeOwned>(bytes: &[u8], compare: im
     assert_eq!(codec::encode(&second), encoded, "the round trip changed the bytes");
     compare(&value, &second);
     assert!(codec::decode::<T>(&bytes[..bytes.len() - 1]).is_err(), "a record without its last byte is rejected");
-    assert!(codec::decode::<T>(&[bytes, &[0]].concat()).is_err(), "a record with another byte at its end is rejected");
+    assert!(codec::decode::<T>(&[bytes, &[0]].concat()).is_err(), "a record with a trailing byte is rejected");
     Some(value)
 }
 
-/// Whether a log entry's command can be decoded. If so, it survives another round.
+/// Whether a log entry's command can be decoded. If so, it survives a round trip.
 pub(crate) fn is_readable(command: &LogCommand) -> bool {
     let Ok(mut decoded) = command.decode() else { return false };
     decoded.version = bazaar_shop::version::NEWEST;
@@ -95,7 +95,7 @@ pub(crate) fn is_readable(command: &LogCommand) -> bool {
     true
 }
 
-/// Splits off the first byte, which selects the kind of the others.
+/// Splits off the first byte, which selects how to interpret the rest.
 pub(crate) fn selected(bytes: &[u8], choices: usize) -> Option<(usize, &[u8])> {
     let (first, rest) = bytes.split_first()?;
     Some((usize::from(*first) % choices, rest))

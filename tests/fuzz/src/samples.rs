@@ -130,7 +130,7 @@ pub(crate) fn entries() -> Vec<Entry> {
     payloads.zip(0..).map(|(payload, index)| Entry { log_id: log_id(2, index), payload }).collect()
 }
 
-/// The reverse of [`super::selected`].
+/// The inverse of [`super::selected`].
 pub(crate) fn with_selector(selector: usize, bytes: &[u8]) -> Vec<u8> {
     let selector = u8::try_from(selector).expect("there are fewer than 256 kinds");
     [&[selector][..], bytes].concat()

@@ -22,7 +22,7 @@ fn replay(target: &Target) {
     assert!(accepted > 0, "{} rejects its whole corpus, so its checks test nothing", target.name);
 }
 
-/// Whether this is the slow target, which has a test of its own.
+/// Whether this is the slow target, which has its own test.
 fn uses_database(target: &&Target) -> bool {
     target.name == "state_database"
 }

@@ -54,7 +54,7 @@ impl Checkout {
         let timeouts = PATIENT_TIMEOUTS.map(|(setting, millis)| format!("{setting} = {millis}\n")).concat();
         let config = fs::read_to_string(path("config/cluster.toml"))?;
         fs::write(path("config/cluster.toml"), format!("{config}\n[raft]\n{timeouts}"))?;
-        symlink(binary("bazaar").parent().context("the program is in no directory")?, path("target/release"))?;
+        symlink(binary("bazaar").parent().context("the binary has no parent directory")?, path("target/release"))?;
         symlink(project().join("scripts/cluster"), path("scripts/cluster"))?;
         // The binaries are built already.
         let library = fs::read_to_string(project().join("scripts/lib.sh"))?;
@@ -81,11 +81,11 @@ impl Checkout {
     /// Runs commands in one shell, in which each must succeed. Returns their output.
     pub fn run(&self, commands: &str) -> Result<String> {
         let mut shell = Command::new("bash");
-        // A test must not start the tests again.
+        // Do not run the tests recursively.
         let commands = format!("scripts/test() {{ :; }}\n{}", self.with_own_ports(commands)?);
         shell.args(["-euxo", "pipefail", "-c", &commands]).current_dir(self.directory.path());
         shell.env_clear().env("PATH", std::env::var("PATH")?).env("HOME", self.directory.path());
-        // In place of a reader who presses Enter.
+        // Simulates the reader pressing Enter.
         shell.env("BAZAAR_TOUR_YES", "true");
         let done = run(shell)?;
         ensure!(done.status.success(), "a command failed:\n{}\n{}", done.out, done.err);

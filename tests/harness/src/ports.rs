@@ -10,7 +10,7 @@ use tokio::net::TcpSocket;
 
 /// Ports of one cluster.
 pub const PORTS_EACH: u16 = 30;
-/// Below the range from which the system takes ports for outgoing connections.
+/// Below the ephemeral port range.
 pub(crate) const ALL_PORTS: Range<u16> = 20_000..30_000;
 
 /// A block of ports, reserved until this is dropped.
@@ -27,7 +27,7 @@ impl Ports {
     pub fn take() -> Result<Self> {
         for first in (ALL_PORTS.start..ALL_PORTS.end - PORTS_EACH).step_by(usize::from(PORTS_EACH) + 1) {
             let Ok(reservation) = TcpListener::bind((Ipv4Addr::LOCALHOST, first + PORTS_EACH)) else { continue };
-            // Other processes, and the processes that a killed test has left, use ports without a reservation.
+            // Other processes, and orphans of a killed test, use ports without a reservation.
             if (first..first + PORTS_EACH).all(|port| try_bind(port).is_ok()) {
                 return Ok(Self { first, _reservation: reservation });
             }

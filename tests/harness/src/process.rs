@@ -23,9 +23,9 @@ use crate::{
     wait::{POLL_INTERVAL, WAIT_MAX},
 };
 
-/// What tests start.
+/// The binaries that tests start.
 const PROGRAMS: [&str; 5] = ["bazaar", "bazaar-catalog", "bazaar-frontend", "bazaar-order-raft", "bazaar-sim"];
-/// The scripts set this variable to the directory with the binaries that they have just built. It saves a call of Cargo
+/// The scripts set this variable to the directory with the binaries that they just built. It saves a Cargo invocation
 /// in each test process.
 const BUILT_PROGRAMS: &str = "BAZAAR_TEST_PROGRAMS";
 
@@ -37,7 +37,7 @@ const BUILT_PROGRAMS: &str = "BAZAAR_TEST_PROGRAMS";
 pub fn binary(name: &str) -> PathBuf {
     static DIRECTORY: LazyLock<Result<PathBuf>> = LazyLock::new(|| {
         let own = env::current_exe()?;
-        let directory = own.parent().context("a program lies in a directory")?;
+        let directory = own.parent().context("a binary has a parent directory")?;
         // Tools such as chaos are next to the binaries, and their scripts have built both.
         if directory.join(PROGRAMS[0]).exists() {
             return Ok(directory.into());
@@ -53,7 +53,7 @@ pub fn binary(name: &str) -> PathBuf {
         build_programs(programs)?;
         Ok(programs.into())
     });
-    DIRECTORY.as_ref().unwrap_or_else(|error| panic!("cannot prepare the programs: {error:#}")).join(name)
+    DIRECTORY.as_ref().unwrap_or_else(|error| panic!("cannot prepare the binaries: {error:#}")).join(name)
 }
 
 /// The binaries inherit the environment, so a setting such as `BAZAAR_URL` could send a test's trades to a real
@@ -76,7 +76,7 @@ fn build_programs(directory: &Path) -> Result<()> {
         .args(PROGRAMS.map(|name| format!("--bin={name}")));
     cargo.arg("--profile").arg(if name == "debug" { "dev".as_ref() } else { name });
     cargo.arg("--target-dir").arg(directory.parent().context("the directory has no parent")?);
-    // Cargo has set these for the test. Some build scripts watch them, so their crates would be compiled again.
+    // Cargo set these for the test. Some build scripts watch them, so their crates would be recompiled.
     for (name, _) in env::vars_os() {
         if name.to_str().is_some_and(|name| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_")) {
             cargo.env_remove(name);
@@ -92,7 +92,7 @@ pub fn program(name: &str) -> Option<PathBuf> {
     env::split_paths(&env::var_os("PATH")?).map(|directory| directory.join(name)).find(|file| file.is_file())
 }
 
-/// Sends a signal by its name without `SIG`, such as `TERM`. After `STOP`, waits until the process stands still.
+/// Sends a signal by its name without `SIG`, such as `TERM`. After `STOP`, waits until the process is suspended.
 pub fn send_signal(process: u32, name: &str) -> Result<()> {
     let signal = match name {
         "CONT" => Signal::CONT,
@@ -106,7 +106,7 @@ pub fn send_signal(process: u32, name: &str) -> Result<()> {
     };
     let pid = Pid::from_raw(process.try_into()?).context("invalid process id 0")?;
     kill_process(pid, signal).with_context(|| format!("cannot send SIG{name} to process {process}"))?;
-    // Threads run on for a moment after the signal was sent, and could still serve a request or change a file.
+    // Threads keep running for a moment after the signal was sent, and could still serve a request or change a file.
     let deadline = Instant::now() + WAIT_MAX;
     while signal == Signal::STOP && has_running_thread(process) {
         ensure!(Instant::now() < deadline, "process {process} did not stop within {WAIT_MAX:?}");
@@ -150,7 +150,7 @@ impl Process {
         Self::start_wrapped(&[], name, arguments, log)
     }
 
-    /// Starts a program through another one that runs its arguments, such as `env A=B`.
+    /// Starts a binary through a wrapper command, such as `env A=B`.
     pub fn start_wrapped<A: AsRef<OsStr>>(
         wrapper: &[&str],
         name: &str,
@@ -161,7 +161,7 @@ impl Process {
         let log_from = usize::try_from(output.metadata()?.len())?;
         let binary = binary(name).into_os_string();
         let mut words = wrapper.iter().map(|word| OsStr::new(word).to_owned()).chain([binary]);
-        let child = Command::new(words.next().context("no program to start")?)
+        let child = Command::new(words.next().context("the command is empty")?)
             .args(words)
             .args(arguments)
             .stdin(Stdio::null())

@@ -1,4 +1,4 @@
-//! Checks why a request or a command was refused.
+//! Checks why a request or a command was rejected.
 //!
 //! A test that accepts any error also passes when something else fails first. It may then never reach the scenario
 //! under test. So each check names the error kind and a distinctive part of the message.
@@ -28,7 +28,7 @@ pub fn check_error((status, body): &(StatusCode, Value), kind: ErrorKind, reason
 pub async fn read_error(response: Response, kind: ErrorKind, reason: &str) -> Result<Value> {
     let url = response.url().clone();
     let mut answer = (response.status(), response.json().await.with_context(|| format!("{url} sent no JSON"))?);
-    check_error(&answer, kind, reason).with_context(|| format!("in the response of {url}"))?;
+    check_error(&answer, kind, reason).with_context(|| format!("in the response from {url}"))?;
     Ok(answer.1["error"].take())
 }
 

@@ -44,8 +44,9 @@ impl Workload {
         let mut seen = 0;
         while seen < wanted {
             let progress = || async move { Some(self.acknowledged()).filter(|now| *now > seen) };
-            seen =
-                wait_until("the workload has another trade", progress).await.with_context(|| self.process.output())?;
+            seen = wait_until("the workload completes another trade", progress)
+                .await
+                .with_context(|| self.process.output())?;
         }
         Ok(())
     }

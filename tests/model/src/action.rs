@@ -1,4 +1,4 @@
-//! The events that may happen next.
+//! The events enabled in a state.
 
 use crate::{
     bounds::Bounds,
@@ -24,14 +24,14 @@ pub enum Action {
     Heartbeat { leader: usize, follower: usize, lease_ticks: u64 },
     /// A replica crashes, and comes back as a follower.
     RestartReplica(usize),
-    /// A grant that was late reaches the catalog.
+    /// A delayed grant reaches the catalog.
     ReceiveGrant(usize),
     /// The catalog requests a lease from a replica, which grants it.
     Grant(usize),
-    /// The catalog receives a leader's announcement. It can be late by any time, and name any stock. Its entry may
-    /// never be committed. Without a stock, it is the one with which a leader begins.
+    /// The catalog receives a leader's announcement. It can be delayed arbitrarily, and name any stock. Its entry may
+    /// never be committed. Without a stock, it is a leader's initial announcement.
     Announce { replica: usize, index: u64, stock: Option<usize> },
-    /// The catalog confirms announcements. Their leaders learn it at once; a delay could only hold responses back.
+    /// The catalog confirms announcements. Their leaders learn it immediately; a delay could only hold responses back.
     Confirm,
     /// A leader's link to the catalog closes, and another one opens. The catalog keeps running.
     Relink(usize),
@@ -56,7 +56,7 @@ pub enum Action {
     Fetch { frontend: usize, stock: usize },
     /// The next message reaches a frontend.
     Receive(usize),
-    /// The next acknowledgement of a frontend reaches the catalog.
+    /// A frontend's next acknowledgement reaches the catalog.
     Acknowledge(usize),
     /// The catalog closes a frontend's link.
     Close(usize),
@@ -65,7 +65,7 @@ pub enum Action {
 }
 
 impl Action {
-    /// All events that may happen in a state. Some may turn out to change nothing.
+    /// All events enabled in a state. Some may be no-ops.
     pub fn possible(state: &State, bounds: &Bounds) -> Vec<Self> {
         let mut actions = Vec::with_capacity(32);
         add_time(state, bounds, &mut actions);
@@ -103,7 +103,7 @@ fn add_raft(state: &State, bounds: &Bounds, actions: &mut Vec<Action>) {
             actions.extend([Action::Apply(replica), Action::Grant(replica)]);
         }
         if replica != state.elected_replica && state.spent.elections < bounds.elections {
-            // The followers of the first leader are alike, so only the first of them stands in the first election.
+            // The first leader's followers are symmetric, so only one of them is a candidate in the first election.
             let is_alike = state.spent.elections == 0 && replica > 1;
             let voters = others().filter(|_| !is_alike).take(if bounds.has_promises { usize::MAX } else { 1 });
             actions.extend(voters.map(|voter| Action::Elect { replica, voter }));

@@ -2,7 +2,7 @@
 
 use bazaar_protocol::config::LeaseConfig;
 
-/// The bounds of a search, which covers every order of events within them.
+/// The bounds of a search, which covers every interleaving within them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Bounds {
     pub ttl_ticks: u64,
@@ -24,7 +24,7 @@ pub struct Bounds {
     pub frontends: usize,
     /// Capacity of each cache.
     pub cache_size: usize,
-    /// Most leases, and most fetched values, in flight to one frontend.
+    /// Maximum leases, and maximum fetched values, in flight to one frontend.
     pub in_flight: usize,
     /// Number of links that close while both ends run.
     pub closed_links: u32,
@@ -38,7 +38,7 @@ pub struct Bounds {
     pub has_late_grants: bool,
     /// Whether frontends prefetch invalidated stocks.
     pub has_prefetches: bool,
-    /// Number of entries that leaders announce, rightly or wrongly.
+    /// Number of entries that leaders announce, correctly or not.
     pub announcements: u32,
     /// Whether a lookup waits at the catalog for an announced entry.
     pub has_waiting_lookup: bool,

@@ -22,19 +22,19 @@ macro_rules! goals {
 }
 
 goals! {
-    /// a trade was answered after the catalog reported that it exposed it
+    /// a trade was acknowledged after the catalog reported that it exposed it
     AnsweredByAck,
-    /// a trade was answered without the catalog, because no lease was active
+    /// a trade was acknowledged without the catalog, because no lease was active
     AnsweredWithoutAck,
-    /// a trade was answered before it was exposed, because its announcement was confirmed
+    /// a trade was acknowledged before it was exposed, because its announcement was confirmed
     AnsweredByAnnouncement,
-    /// a lookup was answered after it had waited for an announced entry
+    /// a lookup was served after waiting for an announced entry
     WaitEnded,
-    /// a lookup was answered although its stock had been announced again
+    /// a lookup was served although its stock had been announced again
     WaitEndedBeforeNext,
-    /// a lookup was answered after it had waited for an entry that was lost
+    /// a lookup was served after waiting for an entry that was lost
     WaitForLostEntryEnded,
-    /// a second leader answered a trade
+    /// a second leader acknowledged a trade
     AnsweredBySecondLeader,
     /// the catalog served a lookup
     Served,
@@ -54,9 +54,9 @@ goals! {
     Evicted,
     /// an ack was accepted
     AckCounted,
-    /// an ack came when the catalog already waited for the next one
+    /// an ack arrived while the catalog was already waiting for the next one
     AckIgnored,
-    /// a batch stopped waiting for an ack, because the lease had ended
+    /// a batch stopped waiting for an ack, because the lease had expired
     FreedByLeaseEnd,
     /// a lease lapsed, and the cache kept its values for the next one
     LeasedAgain,

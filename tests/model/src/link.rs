@@ -1,7 +1,7 @@
 //! The link between a frontend and the catalog. Each direction is FIFO, with arbitrary delays.
 //!
-//! Requests for leases and stocks reach the catalog at once. That loses no case: a request that was sent earlier brings
-//! the same value, or a shorter lease.
+//! Requests for leases and stocks reach the catalog immediately. This loses no generality: a request that was sent
+//! earlier brings the same value, or a shorter lease.
 
 use std::collections::VecDeque;
 
@@ -39,7 +39,7 @@ impl Link {
         self.to_frontend.iter().filter(|message| matches!(message, CatalogToFrontend::Fetched(_))).count()
     }
 
-    /// Drops leases that have expired on their way. `now` is a time of the frontend's clock.
+    /// Drops leases that expired in flight. `now` is on the frontend's clock.
     pub fn forget_past(&mut self, now: MonotonicTime) {
         self.to_frontend.retain(|message| match message {
             CatalogToFrontend::Renewed { asked_at, lease, .. } => {

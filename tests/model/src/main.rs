@@ -16,7 +16,7 @@ use bazaar_model::{
 use bazaar_runtime::process::output::{self, print_line};
 use clap::{Parser, ValueEnum};
 
-/// Search the lease protocol for stale lookups, in every order of events within the bounds.
+/// Search the lease protocol for stale lookups, in every interleaving within the bounds.
 ///
 /// The scenario sets the bounds; other options override them.
 #[derive(Debug, Parser)]
@@ -61,7 +61,7 @@ struct Args {
     /// Number of links that close while both ends run.
     #[arg(long, value_name = "COUNT")]
     closed_links: Option<u32>,
-    /// Most leases, and most fetched values, in flight to one frontend.
+    /// Maximum leases, and maximum fetched values, in flight to one frontend.
     #[arg(long, value_name = "COUNT")]
     in_flight: Option<usize>,
     /// Which state to expand next.

@@ -30,7 +30,7 @@ impl<T> Part<T> {
 }
 
 impl<T: Clone> Part<T> {
-    /// Returns the value for changes; other states keep theirs.
+    /// Returns a mutable reference (copy-on-write).
     pub fn change(&mut self) -> &mut T {
         let hashed = Rc::make_mut(&mut self.0);
         hashed.hash.set(None);

@@ -1,7 +1,8 @@
 //! Generates responses and checks them.
 //!
-//! The model generates every possible response at once and remembers it. This makes the requirements on all later
-//! responses as strict as any client could make them. It loses no case, because a response does not change a process.
+//! The model generates every possible response immediately and remembers it. This makes the requirements on all later
+//! responses as strict as any client could make them. It loses no generality, because a response does not change a
+//! process.
 
 use std::{any::Any, fmt};
 
@@ -16,10 +17,10 @@ use crate::{
     trace::{frontend_name, replica_name, stock_name},
 };
 
-/// A broken promise.
+/// A violated guarantee.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Violation {
-    /// A lookup returned an older version than a client had seen before it began.
+    /// A lookup returned an older version than a client had seen before it started.
     StaleLookup {
         by: String,
         stock: usize,
@@ -31,13 +32,13 @@ pub enum Violation {
     MissingOrder { by: String },
     /// The catalog's exposed index decreased within one incarnation.
     ExposureWentBack { from: u64, to: u64 },
-    /// The catalog took its correct copy for a wrong one.
+    /// The catalog mistook its correct copy for a wrong one.
     FalseAlarm,
     /// A change has waited for a frontend for longer than one lease (R8).
     LongPause,
     /// Lookups wait for an entry that is exposed, or that a later leader has shown to be lost (R13).
     EndlessWait(LogPosition),
-    /// An assertion of the services has failed, with this message.
+    /// An assertion in the service code failed with this message.
     Assertion(String),
 }
 
@@ -56,10 +57,10 @@ impl fmt::Display for Violation {
                 let stock = stock_name(*stock);
                 write!(
                     f,
-                    "{by} answers a lookup of {stock} with version {version}, but a client saw version {shown} before"
+                    "{by} serves a lookup of {stock} with version {version}, but a client already saw version {shown}"
                 )
             }
-            Self::MissingOrder { by } => write!(f, "{by} reports an order as missing that a client saw before"),
+            Self::MissingOrder { by } => write!(f, "{by} reports an order as missing, but a client already saw it"),
             Self::ExposureWentBack { from, to } => {
                 write!(f, "the catalog's exposed index decreases from {from} to {to}")
             }
@@ -101,7 +102,7 @@ impl Record {
     }
 }
 
-/// Gives and checks every response that is possible after a step. `before` is the state before the step.
+/// Generates and checks every response that is possible after a step. `before` is the state before the step.
 pub fn observe(state: &mut State, before: &State, record: &mut Record) {
     check_exposure(state, before, record);
     learn_exposure(state, record);
@@ -144,7 +145,7 @@ fn check_exposure(state: &mut State, before: &State, record: &mut Record) {
     }
 }
 
-/// Every leader learns at once what the catalog has exposed. Learning it later would only delay responses.
+/// Every leader learns immediately what the catalog has exposed. Learning it later would only delay responses.
 fn learn_exposure(state: &mut State, record: &mut Record) {
     let exposed = state.catalog.mirror.reply(state.now(Owner::Catalog)).exposed;
     for replica in 0..state.replicas.len() {
@@ -249,7 +250,10 @@ fn show_order(state: &mut State, replica: usize, index: u64, by_ack: u64, record
         record.note(|| {
             let why = if is_acked { "the catalog exposed it" } else { "it was covered, or no lease was active" };
             let who = replica_name(replica);
-            format!("{who} answers the trade at index {index}: {} has version {version} ({why})", stock_name(stock))
+            format!(
+                "{who} acknowledges the trade at index {index}: {} has version {version} ({why})",
+                stock_name(stock)
+            )
         });
     }
 }
@@ -297,6 +301,6 @@ fn show_stock(state: &mut State, by: &str, stock: usize, version: u64, record: &
     }
     if version > *shown {
         *shown = version;
-        record.note(|| format!("{by} answers a lookup of {} with version {version}", stock_name(stock)));
+        record.note(|| format!("{by} serves a lookup of {} with version {version}", stock_name(stock)));
     }
 }

@@ -23,7 +23,7 @@ static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
 /// What a replica without a majority can still learn.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Deposed {
-    /// The newest entry whose commit it may still learn of, from late acknowledgements.
+    /// The newest entry whose commit it may still observe, from late acknowledgements.
     pub last_index: u64,
     /// A quorum acknowledged no message that was sent after this time.
     pub at: MonotonicTime,
@@ -40,7 +40,7 @@ pub struct Replica {
     pub has_dead_link: bool,
     /// Everything up to this index is applied, and known to be committed.
     pub applied: u64,
-    /// The first entry of its own term, while it believes that it leads.
+    /// The first entry of its own term, while it believes it is the leader.
     pub own_first: u64,
     /// Set if another replica was elected and this one does not know it.
     pub deposed: Option<Deposed>,
@@ -150,7 +150,7 @@ impl Replica {
         }
     }
 
-    /// When the newest message was sent that a quorum acknowledged.
+    /// The send time of the newest message acknowledged by a quorum.
     fn quorum_ack(&self, now: MonotonicTime) -> MonotonicTime {
         self.deposed.map_or(now, |deposed| deposed.at)
     }

@@ -37,7 +37,7 @@ pub fn all() -> Vec<Scenario> {
         },
         Scenario {
             name: "misplaced-batches",
-            about: "batches are repeated, overlap, or leave gaps, and the catalog may lose its newest copies; no cache",
+            about: "batches are duplicated, overlap, or leave gaps, and the catalog may lose its newest copies; no cache",
             bounds: Bounds {
                 has_misplaced_batches: true,
                 stocks: 2,
@@ -95,7 +95,7 @@ pub fn all() -> Vec<Scenario> {
         },
         Scenario {
             name: "closed-links",
-            about: "the link of a frontend closes, and the frontend notices late",
+            about: "a frontend's link closes, and the frontend notices late",
             bounds: Bounds { closed_links: 1, ticks: 3, ..base() },
             goals: &[Goal::Reconnected, Goal::FreedByLeaseEnd, Goal::HitNewValue],
         },
@@ -145,13 +145,13 @@ pub fn all() -> Vec<Scenario> {
         },
         Scenario {
             name: "other-stocks",
-            about: "one of two cached stocks is fetched while a change of the other is pending",
+            about: "one of two cached stocks is fetched while a change to the other is pending",
             bounds: Bounds { has_prefetches: true, stocks: 2, cache_size: 2, trades: vec![0, 1], ticks: 0, ..base() },
             goals: &[Goal::Prefetched, Goal::HitNewValue],
         },
         Scenario {
             name: "announcement",
-            about: "a trade is announced while a frontend caches its stock, and leases end",
+            about: "a trade is announced while a frontend caches its stock, and leases expire",
             bounds: Bounds { announcements: 1, has_prefetches: true, ttl_ticks: 1, ticks: 2, ..base() },
             goals: &[Goal::AnsweredByAnnouncement, Goal::Prefetched, Goal::HitNewValue],
         },
@@ -170,7 +170,7 @@ pub fn all() -> Vec<Scenario> {
         },
         Scenario {
             name: "wrong-announcements",
-            about: "two stocks; an entry changes another one than was announced, or is not announced; no cache",
+            about: "two stocks; an entry changes a different one than was announced, or is not announced; no cache",
             bounds: Bounds { announcements: 2, frontends: 0, stocks: 2, trades: vec![0, 1], ticks: 0, ..base() },
             goals: &[Goal::AnsweredByAnnouncement, Goal::AnsweredByAck, Goal::ServedNewValue],
         },

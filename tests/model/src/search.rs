@@ -22,10 +22,10 @@ use crate::{
 /// The order in which states are expanded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Order {
-    /// Nearest first: finds a shortest trace, but the queue needs memory.
+    /// Breadth-first: finds a shortest trace, but the queue needs memory.
     #[default]
     Breadth,
-    /// Newest first: for large searches that find nothing. Few states wait at a time.
+    /// Depth-first: for large searches that find nothing. Few states are queued at a time.
     Depth,
 }
 
@@ -38,7 +38,7 @@ pub struct Report {
     pub steps: u64,
     /// Number of events on the longest path.
     pub depth: usize,
-    /// Greatest length of the queue.
+    /// Peak queue length.
     pub queue_max: usize,
     pub elapsed: Duration,
     pub goals: Goals,

@@ -36,10 +36,9 @@ pub struct CatalogProcess {
     pub disk: Rc<InventoryCopy>,
     /// The highest index exposed in this incarnation.
     pub exposed: u64,
-    /// When the pending change began.
+    /// When the pending change started.
     pub pending_since: Option<MonotonicTime>,
-    /// The grants on their way here, each with the time of its request. They may come from different leaders, and so in
-    /// any order.
+    /// Grants in flight, each with its request time. They may come from different leaders, and so in any order.
     pub late_grants: Vec<(MonotonicTime, LeaseGrant)>,
     pub lookup: Option<WaitingLookup>,
 }
@@ -49,7 +48,7 @@ pub struct CatalogProcess {
 pub struct WaitingLookup {
     pub stock: usize,
     pub entry: LogPosition,
-    /// The highest version that a client had seen when the lookup began.
+    /// The highest version that a client had seen when the lookup started.
     pub shown: u64,
 }
 

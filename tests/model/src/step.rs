@@ -101,7 +101,7 @@ impl State {
         !self.catalog.mirror.awaited(self.now(Owner::Catalog)).is_empty()
     }
 
-    /// Forgets what has expired, so that states that differ only in that become equal.
+    /// Drops expired items, so that otherwise equal states are deduplicated.
     fn forget_past(&mut self) {
         for replica in 0..self.replicas.len() {
             let now = self.now(Owner::Replica(replica));
@@ -161,7 +161,7 @@ impl State {
         let is_shortened = self.replica(leader).acknowledged(lease, earlier_leases, now);
         if is_shortened {
             record.goals.add(Goal::WaitShortened);
-            record.note(|| format!("the follower reports that earlier leases end in {earlier_leases:?}"));
+            record.note(|| format!("the follower reports that earlier leases expire in {earlier_leases:?}"));
         }
         self.replica(leader).forget_past(now);
         Some(())
@@ -271,7 +271,7 @@ impl State {
         self.begin(snapshot.into())
     }
 
-    /// Stores a change, begins its exposure, and sends the invalidations.
+    /// Stores a change, starts exposing it, and sends the invalidations.
     fn begin(&mut self, change: Change) -> Option<()> {
         let now = self.now(Owner::Catalog);
         let catalog = self.catalog();
@@ -352,7 +352,7 @@ impl State {
     }
 
     fn send_cacheable(&mut self, cache: CacheId, reading: Reading<Option<Stock>>) {
-        // The cache looks only at the value, so states that differ in the rest are the same.
+        // The cache uses only the value, so states that differ in the rest are equivalent.
         self.send(cache, CatalogToFrontend::Fetched(vec![Reading { index: 0, serving: Serving::Yes, ..reading }]));
     }
 

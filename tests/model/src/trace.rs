@@ -78,14 +78,14 @@ fn describe(state: &State, action: Action) -> String {
         ),
         Action::Apply(replica) => format!("{} learns what is committed, and applies it", replica_name(replica)),
         Action::Heartbeat { leader, follower, lease_ticks } => format!(
-            "{} acknowledges a heartbeat of {} that asks for {lease_ticks} ticks",
+            "{} acknowledges a heartbeat from {} that asks for {lease_ticks} ticks",
             replica_name(follower),
             replica_name(leader)
         ),
         Action::RestartReplica(replica) => format!("{} crashes and restarts", replica_name(replica)),
         Action::ReceiveGrant(_) => "a grant reaches the catalog".into(),
         Action::Elect { replica, voter } => format!(
-            "{} wins the election of term {} with the vote of {}; {} still believes that it leads",
+            "{} wins the election of term {} with the vote of {}; {} still believes it is the leader",
             replica_name(replica),
             state.term + 1,
             replica_name(voter),
@@ -98,7 +98,7 @@ fn describe(state: &State, action: Action) -> String {
         }
         Action::Confirm => "the catalog confirms announcements".into(),
         Action::Relink(replica) => format!("{} gets a new link to the catalog", replica_name(replica)),
-        Action::Wait(stock) => format!("a lookup of {} begins to wait at the catalog", stock_name(stock)),
+        Action::Wait(stock) => format!("a lookup of {} starts waiting at the catalog", stock_name(stock)),
         Action::Publish { previous, through } => {
             format!("the catalog receives the changes after index {previous} through {through}")
         }
@@ -111,7 +111,7 @@ fn describe(state: &State, action: Action) -> String {
         Action::Prefetch => "the catalog sends the values that frontends have asked for".into(),
         Action::Renew(frontend) => format!("the catalog grants {} a lease", frontend_name(frontend)),
         Action::Fetch { frontend, stock } => {
-            format!("the catalog answers a fetch of {} by {}", stock_name(stock), frontend_name(frontend))
+            format!("the catalog serves a fetch of {} by {}", stock_name(stock), frontend_name(frontend))
         }
         Action::Receive(frontend) => {
             let message = match state.frontends[frontend].link.to_frontend[0] {
@@ -122,7 +122,7 @@ fn describe(state: &State, action: Action) -> String {
             };
             format!("{message} reaches {}", frontend_name(frontend))
         }
-        Action::Acknowledge(frontend) => format!("an ack of {} reaches the catalog", frontend_name(frontend)),
+        Action::Acknowledge(frontend) => format!("an ack from {} reaches the catalog", frontend_name(frontend)),
         Action::Close(frontend) => format!("the catalog closes the link of {}", frontend_name(frontend)),
         Action::Reconnect(frontend) => format!("{} opens a new link", frontend_name(frontend)),
     }

@@ -10,7 +10,7 @@ use bazaar_shop::{
 };
 use serde_json::{Value, json};
 
-/// As its client has sent it, without the name of the token.
+/// As the client sent it, without the token name.
 pub(crate) fn key(key: &IdempotencyKey) -> String {
     key.seen_by(key.scope().and_then(|token| KeyScope::new(token).ok()).as_ref(), 0).to_string()
 }
@@ -19,7 +19,7 @@ fn money(cents: i128) -> f64 {
     cents as f64 / 100.0
 }
 
-/// Responses leave out the fields that have no value.
+/// Responses omit fields without a value.
 fn without_nulls(mut object: Value) -> Value {
     object.as_object_mut().expect("all callers pass objects").retain(|_, value| !value.is_null());
     object
@@ -129,7 +129,7 @@ pub(crate) fn event(number: u64, event: &Event) -> Value {
     })
 }
 
-/// The path and the body of a request that asks for this operation. A client may have left out fields.
+/// The path and body of the request for this operation. A client may have omitted fields.
 pub(crate) fn request(operation: &Operation) -> (String, Value) {
     let (path, mut body) = match operation {
         Operation::Trade(trade) => ("/orders".into(), json!(trade)),

@@ -29,7 +29,7 @@ use serde_json::{Value, json};
 pub use self::log::CommittedLog;
 use self::replay::{Replay, Subject};
 
-/// A trade or a basket without an idempotency key needs a unique `reference` that begins with this. The oracle uses it
+/// A trade or a basket without an idempotency key needs a unique `reference` that starts with this. The oracle uses it
 /// in place of the key, which the frontend generates and the client may never learn.
 pub const KEYLESS: &str = "without-";
 
@@ -49,7 +49,7 @@ pub struct Exchange {
     pub writes: Vec<(String, Value)>,
     /// The status and the body, if they arrived.
     pub response: Option<(u16, Bytes)>,
-    /// The header `X-Log-Index` of the response, if the client has recorded it.
+    /// The `X-Log-Index` response header, if the client recorded it.
     pub log_index: Option<u64>,
 }
 
@@ -107,7 +107,7 @@ pub fn check(log: &[(u64, Command)], exchanges: &[Exchange]) -> Result<Model> {
     for (key, decided) in replay.outcomes() {
         let index = decided.index;
         let Some(first) = first_sent.get(key) else {
-            // The catalog lists the first stocks by itself.
+            // The catalog lists the initial stocks without a client request.
             ensure!(
                 matches!(decided.operation, Operation::Listing(_)),
                 "no client sent the key {key} of entry {index}"
@@ -123,7 +123,7 @@ pub fn check(log: &[(u64, Command)], exchanges: &[Exchange]) -> Result<Model> {
     Ok(replay.model)
 }
 
-/// A list of all stocks names the log index at which it was current. That index must never go back.
+/// A list of all stocks reports the log index at which it was current. That index must never decrease.
 fn check_indexes_of_lists(by_arrival: &[&Exchange]) -> Result<()> {
     let mut seen = Seen::default();
     for list in by_arrival.iter().filter(|exchange| exchange.url.path() == "/stocks") {
@@ -135,7 +135,7 @@ fn check_indexes_of_lists(by_arrival: &[&Exchange]) -> Result<()> {
     Ok(())
 }
 
-/// The responses that showed a higher log index than all before them, in the order of their arrival.
+/// The responses that raised the log index high-water mark, in arrival order.
 #[derive(Default)]
 struct Seen<'a>(Vec<(u64, &'a Exchange)>);
 
@@ -165,14 +165,14 @@ fn explain(replay: &Replay, exchange: &Exchange, floor: u64) -> Result<Option<u6
             _ => bail!("no fault explains this status"),
         };
     }
-    // A hold that has ended so already needs no entry, and gets none while disks are full. Such a response is a read.
+    // A hold that already ended this way needs no entry, and gets none while disks are full. Such a response is a read.
     if let ["", "baskets", id, action @ ("confirm" | "cancel")] = exchange.url.path().split('/').collect::<Vec<_>>()[..]
         && body["data"]["state"].as_str().is_some_and(|state| state.starts_with(action))
         && let [(key, request)] = &exchange.writes[..]
         && replay.outcome(key).is_none()
     {
         let paid = &request["total"];
-        ensure!(paid.is_null() || paid.as_f64() == body["data"]["total"].as_f64(), "the basket has another total");
+        ensure!(paid.is_null() || paid.as_f64() == body["data"]["total"].as_f64(), "the basket has a different total");
         return Ok(replay.first_index_with(floor, &[(Subject::Basket(id.parse()?), &body["data"])]));
     }
     let mut index = 0;
@@ -214,7 +214,7 @@ fn explain_write(
     let is_in_batch = path == "/orders/batch";
     let (logged_path, logged) = bodies::request(&decided.operation);
     let is_as_sent = (is_in_batch || path == logged_path) && contains(&logged, request);
-    ensure!(is_as_sent, "entry {} has another request: {logged_path} {logged}", decided.index);
+    ensure!(is_as_sent, "entry {} has a different request: {logged_path} {logged}", decided.index);
     let mut expected = decided.result.clone();
     if is_in_batch && expected["error"].is_null() {
         expected = json!({ "transaction_number": expected["number"], "stock_version": expected["stock_version"] });
@@ -222,12 +222,14 @@ fn explain_write(
     if !is_in_batch && result["transaction_number"].is_u64() {
         expected["transaction_number"] = expected["number"].clone();
     }
-    // A repeated request shows its basket as it is now. It is certainly repeated if the outcome was known before.
+    // A retry shows the basket's current state. A request is certainly a retry if its outcome was already known.
     if let Some(id) = expected["id"].as_u64()
         && (floor >= decided.index || *result != expected)
     {
         let found = replay.first_index_with(floor.max(decided.index), &[(Subject::Basket(id), result)]);
-        return found.with_context(|| format!("entry {} gives {expected}, and no later one this", decided.index));
+        return found.with_context(|| {
+            format!("entry {} gives {expected}, and no later entry gives this response", decided.index)
+        });
     }
     ensure!(contains(result, &expected), "entry {} gives {expected}", decided.index);
     Ok(decided.index)

@@ -20,7 +20,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct CommittedLog(Mutex<Vec<EntryView>>);
 
 impl CommittedLog {
-    /// Copies the entries that are new from the replica with this admin URL, and returns its health if it responds.
+    /// Copies new entries from the replica with this admin URL, and returns its health if it responds.
     ///
     /// Call this for each replica, more often than `raft.log_kept_entries` entries are committed. Once all replicas
     /// have purged an entry that is missing here, the copy stops growing.

@@ -34,7 +34,7 @@ pub(crate) struct Replay {
     pub(crate) model: Model,
     /// By the key as its client sent it.
     outcomes: BTreeMap<String, Decided>,
-    /// Each value of a subject with the index at which it begins. Before the first one, the value is null.
+    /// Each value of a subject with the index at which it takes effect. Before the first one, the value is null.
     values: BTreeMap<Subject, Vec<(u64, Value)>>,
     stocks: BTreeSet<StockName>,
 }
@@ -136,7 +136,7 @@ impl Replay {
         self.stocks.iter().copied()
     }
 
-    /// The index at which a subject begins to exist.
+    /// The index at which a subject is created.
     pub(crate) fn first_index_of(&self, subject: &Subject) -> Option<u64> {
         Some(self.values.get(subject)?.first()?.0)
     }

@@ -174,5 +174,5 @@ fn a_confirmation_for_a_wrong_total_never_succeeds() {
     assert!(verdict(&log[..], 0.01).unwrap_err().contains("entry 3 gives"));
     // While disks are full, a retried confirmation is served without an entry.
     verdict(&log[..2], 7.5).unwrap();
-    assert!(verdict(&log[..2], 0.01).unwrap_err().contains("another total"));
+    assert!(verdict(&log[..2], 0.01).unwrap_err().contains("different total"));
 }

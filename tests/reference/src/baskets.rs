@@ -16,9 +16,9 @@ use crate::{
     stock::{Number, to_u64},
 };
 
-/// A hold has expired if it was made more than this after the time of the entry.
+/// A hold has expired if it was created more than this long after the entry's time.
 const SKEW_MS_MAX: u64 = 60_000;
-/// A sweep ends no further hold after this many lines.
+/// A sweep stops expiring holds after this many lines.
 const SWEPT_LINES_MAX: usize = 512;
 
 fn can_see(actor: &Actor, account: Option<&AccountId>) -> bool {
@@ -41,7 +41,7 @@ fn quantity(units: Number) -> Quantity {
 /// The units of a hold that are still to be shared among its new lines, each with its price.
 type Unused = Vec<(PricedLine, Number)>;
 
-/// Gives `line` what it lacks of those unused units for which `price_of` has a price.
+/// Fills the rest of `line` from the unused units for which `price_of` has a price.
 fn take(
     unused: &mut Unused,
     line: &Line,
@@ -93,7 +93,7 @@ impl Model {
         Timestamp::from_millis(self.now() + 1_000 * u64::from(seconds))
     }
 
-    /// Gives a basket its first state or its final one.
+    /// Sets a basket's initial or final state.
     fn enter(&mut self, key: Option<&IdempotencyKey>, id: u64, state: BasketState) {
         let first_order = (state == BasketState::Confirmed).then_some(self.orders.len() as u64 + 1);
         let basket = Basket { state, first_order, ..self.baskets[id as usize - 1].clone() };
@@ -113,7 +113,7 @@ impl Model {
             BasketState::Confirmed => self.reserve(EventType::HoldConfirmed, key, &basket, &basket.lines, &[]),
             BasketState::Cancelled => self.reserve(EventType::HoldCancelled, key, &basket, &basket.lines, &[]),
             BasketState::Expired => self.reserve(EventType::HoldExpired, key, &basket, &basket.lines, &[]),
-            BasketState::Other(_) => unreachable!("only clients meet this state"),
+            BasketState::Other(_) => unreachable!("only clients see this state"),
         }
         self.baskets[id as usize - 1] = basket;
     }
@@ -199,7 +199,7 @@ impl Model {
             }
             (BasketState::Confirmed, _) => return Err(Rejection::BasketConfirmed),
             (BasketState::Cancelled, _) => return Err(Rejection::BasketCancelled),
-            (BasketState::Other(_), _) => unreachable!("only clients meet this state"),
+            (BasketState::Other(_), _) => unreachable!("only clients see this state"),
             (BasketState::Expired, _) => return Err(Rejection::HoldExpired),
         }
         if !failing.is_empty() {
@@ -272,7 +272,7 @@ impl Model {
         Ok(Vec::new())
     }
 
-    /// What a wanted line becomes, which keeps these `parts`. Extends the `added` units.
+    /// The result of a requested line that keeps these `parts`. Extends the `added` units.
     fn changed_line(
         &self,
         hold: &Basket,

@@ -62,7 +62,7 @@ fn is_retry(first: &Operation, second: &Operation) -> bool {
     }
 }
 
-/// Without the account that a token has supplied, and without the spelling of the side.
+/// Ignores the account supplied by a token, and the spelling of the side.
 fn as_sent(operation: &Operation) -> Operation {
     let mut sent = operation.clone();
     if let Operation::Trade(Trade { account, is_account_implied, .. })
@@ -244,7 +244,7 @@ impl Model {
         self.digests.last().copied().unwrap_or_default()
     }
 
-    /// The digest over the orders up to this number, if there are so many.
+    /// The digest over the orders up to this number, if there are that many.
     pub fn digest_at(&self, number: usize) -> Option<Digest> {
         match number.checked_sub(1) {
             None => Some(Digest::default()),

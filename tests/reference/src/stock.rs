@@ -33,7 +33,7 @@ pub(crate) struct ModelStock {
 }
 
 impl ModelStock {
-    /// Whether so many more units fit on the shelf.
+    /// Whether this many more units fit on the shelf.
     pub(crate) fn has_room_for(&self, units: Number) -> bool {
         !self.is_removed && self.on_hand + units <= MAX
     }
@@ -101,7 +101,7 @@ impl ModelStock {
         }
     }
 
-    /// The stock with its new rules, and the units on hand if the update is about them.
+    /// The stock with its new rules, and the units on hand if the update affects them.
     fn updated(mut self, update: Update) -> Result<(Self, Option<Number>), Rejection> {
         self.check_version(update.version)?;
         self.price = update.price.unwrap_or(self.price);
@@ -137,7 +137,7 @@ pub(crate) fn changed(before: Option<&ModelStock>, change: &ListingChange) -> Re
     let version = before.map_or(1, |old| old.version + 1);
     let (stock, counted) = match (before.copied().filter(|stock| !stock.is_removed), change.clone()) {
         (None, ListingChange::List { price, quantity, max_quantity, sellers, max_per_account }) => {
-            // A stock that is listed again keeps its history.
+            // A relisted stock keeps its history.
             let volume = before.map_or(0, |old| old.volume);
             let new = ModelStock {
                 price,

@@ -1,4 +1,4 @@
-/* Takes turns with the simulated kernel. Messages to it are collected, and sent together at the end of a turn. */
+/* Takes turns with the simulated kernel. Messages to it are buffered and flushed at the end of a turn. */
 #include "runtime.h"
 
 #include <signal.h>
@@ -23,7 +23,7 @@ uint64_t next_random(void) {
 static void send_all(const char *bytes, size_t length) {
     while (length > 0) {
         ssize_t sent = sendto(STDIN_FILENO, bytes, length, MSG_NOSIGNAL, NULL, 0);
-        /* The kernel has ended. */
+        /* The kernel exited. */
         if (sent < 0) _Exit(1);
         bytes += sent;
         length -= sent;
@@ -52,7 +52,7 @@ void tell_kernel(enum kind kind, int64_t socket, int64_t value, const void *byte
 
 /* Returns when the kernel has messages for this process, or at the deadline. */
 void end_turn(int64_t deadline) {
-    /* Not allocated, because the allocator of the program takes locks and reads the clock. Untouched pages are free. */
+    /* Not allocated, because the application's allocator takes locks and reads the clock. Untouched pages are free. */
     static char inbox[1 << 28];
     tell_kernel(IDLE, 0, deadline, NULL, 0);
     flush();
@@ -72,11 +72,11 @@ void end_turn(int64_t deadline) {
 
 /* This runs again after an exec, which tells the kernel that all sockets are closed. */
 __attribute__((constructor)) static void begin(int count, char **arguments) {
-    /* Libraries hash addresses, which changes a rare run. A container may forbid turning their randomization off. */
+    /* Libraries hash addresses, which occasionally changes a run. A container may forbid disabling ASLR. */
     int persona = personality(0xffffffff);
     if (!(persona & ADDR_NO_RANDOMIZE) && personality(persona | ADDR_NO_RANDOMIZE) != -1) execv(arguments[0], arguments);
     prctl(PR_SET_PDEATHSIG, SIGKILL);
-    /* Most processes live too briefly for huge pages to repay the time that it takes to clear them. */
+    /* Most processes live too briefly for huge pages to repay the cost of zeroing them. */
     prctl(PR_SET_THP_DISABLE, 1, 0, 0, 0);
     tell_kernel(START, 0, 0, NULL, 0);
     end_turn(0);
@@ -86,7 +86,7 @@ __attribute__((constructor)) static void begin(int count, char **arguments) {
 
 __attribute__((destructor)) static void end(void) { flush(); }
 
-/* The servers end without destructors. */
+/* The servers exit without running destructors. */
 void _exit(int code) {
     flush();
     _Exit(code);

@@ -3,7 +3,7 @@
  * and the network.
  *
  * One thread runs at a time, so the state of this library needs no locks. When all threads wait, the process gives its
- * turn back to the simulated kernel (src/kernel), which is connected to its standard input. */
+ * turn back to the simulated kernel (src/kernel), which is connected to its stdin. */
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <errno.h>
@@ -14,7 +14,7 @@
 #include <time.h>
 #include <unistd.h>
 
-/* The function of the C library that one of ours hides. */
+/* The libc function that one of ours overrides. */
 #define REAL(name)                                   \
     ({                                               \
         static __typeof__(name) *real;               \
@@ -33,7 +33,7 @@ struct message {
     int64_t kind, socket, value, length;
 };
 
-/* What a process sees of its machine. Each turn begins with it. Times are in nanoseconds. */
+/* What a process sees of its machine. Each turn starts with it. Times are in nanoseconds. */
 struct machine {
     int64_t now, boot_time, address, sync_time, stall_max, free_bytes, buffer_bytes, seed;
     /* Of the messages that follow. */

@@ -19,14 +19,14 @@
 #define FILES_MAX 4096
 
 struct socket {
-    /* The kernel's name for it: even if it was accepted, and odd if this process made it. */
+    /* The kernel's name for it: even if it was accepted, and odd if this process created it. */
     int64_t id;
     /* An eventfd is a socket that is readable after each write. */
     bool is_event, is_connected, has_ended;
     int error, files;
     /* The address in the upper bits, and the port in the lower 16. */
     int64_t local, peer;
-    /* Received bytes from `start` to `end`, or the connections that wait to be accepted. */
+    /* Received bytes from `start` to `end`, or the accept queue. */
     char *buffer;
     size_t start, end;
     /* How many more bytes it can send, and how many it has read without telling its peer. */

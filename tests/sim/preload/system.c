@@ -60,11 +60,11 @@ static bool is_in_data_directory(int file) {
     const char *data = getenv("SHIM_DATA");
     snprintf(link, sizeof link, "/proc/self/fd/%d", file);
     if (!data || readlink(link, path, sizeof path - 1) <= 0) return false;
-    /* The text log "replica-1.log" is beside the directory "replica-1", and must not lose the message of a panic. */
+    /* The text log "replica-1.log" is beside the directory "replica-1", and must not lose a panic message. */
     return strncmp(path, data, strlen(data)) == 0 && path[strlen(data)] == '/';
 }
 
-/* Files grow by `write`. What `pwrite` overwrites needs no room. */
+/* Files grow by `write`. What `pwrite` overwrites needs no space. */
 ssize_t write(int file, const void *bytes, size_t length) {
     if (is_socket(file)) return write_socket(file, bytes, length);
     if ((int64_t)length > machine.free_bytes && is_in_data_directory(file)) return fail(ENOSPC);

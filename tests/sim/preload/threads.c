@@ -13,7 +13,7 @@
 #include <sys/syscall.h>
 
 #define THREADS_MAX 1024
-/* On a busy machine, one of so many wake-ups is late. */
+/* On a busy machine, one in this many wake-ups is late. */
 #define STALL_EVERY 16
 /* A thread that yields in a loop waits for another thread or for the clock, so time must pass. */
 #define YIELD_TIME 20000
@@ -33,17 +33,17 @@ struct thread {
 };
 
 static struct thread threads[THREADS_MAX];
-/* The end of the slots that were ever used. */
+/* The high-water mark of used slots. */
 static struct thread *threads_end = threads;
 static __thread __attribute__((tls_model("initial-exec"))) struct thread *self;
 static pthread_key_t exit_key;
-/* The id of the thread that has just ended. */
+/* The id of the thread that just exited. */
 static long leaving;
 
 /* False before the constructor has run. Functions then do what the C library does. */
 bool is_simulated(void) { return self != NULL; }
 
-/* Chooses one of the threads that can run, and lets time pass until there is one. */
+/* Chooses a runnable thread, advancing time until there is one. */
 static struct thread *choose(void) {
     for (;;) {
         struct thread *chosen = NULL;
@@ -61,7 +61,7 @@ static struct thread *choose(void) {
 
 static void await_turn(void) {
     while (sem_wait(&self->turn) != 0) {}
-    /* A thread that has left still frees its stack and its memory. */
+    /* An exiting thread still frees its stack and its memory. */
     while (leaving && REAL(syscall)(SYS_tkill, leaving, 0) == 0) REAL(sched_yield)();
     leaving = 0;
 }
@@ -160,7 +160,7 @@ int pthread_join(pthread_t handle, void **result) {
     return REAL(pthread_join)(handle, result);
 }
 
-/* RocksDB seeds the random numbers of a thread with std::hash of its handle, which is an address. */
+/* RocksDB seeds a thread's RNG with std::hash of its handle, which is an address. */
 size_t hash_bytes(const void *bytes, size_t length, size_t seed) __asm__("_ZSt11_Hash_bytesPKvmm");
 size_t hash_bytes(const void *bytes, size_t length, size_t seed) {
     static __typeof__(hash_bytes) *real;
@@ -218,7 +218,7 @@ LOCK(pthread_rwlock_wrlock, pthread_rwlock_trywrlock, pthread_rwlock_t)
 UNLOCK(pthread_mutex_unlock, pthread_mutex_t)
 UNLOCK(pthread_rwlock_unlock, pthread_rwlock_t)
 
-/* Conditions */
+/* Condition variables */
 
 static int wait_for_condition(pthread_cond_t *condition, pthread_mutex_t *mutex, int64_t deadline) {
     pthread_mutex_unlock(mutex);

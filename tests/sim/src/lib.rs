@@ -27,17 +27,17 @@ use self::kernel::{
     call::{Host, Program},
 };
 
-/// The driver's account of a run, in its directory.
+/// The driver's log of a run, in its directory.
 const STORY: &str = "story.log";
-/// What the driver starts.
+/// The binaries that the driver starts.
 const BINARIES: [&str; 4] = ["bazaar", "bazaar-catalog", "bazaar-frontend", "bazaar-order-raft"];
-/// Leaves room for many runs in parallel. A disk that really fills up would be a fault that no seed has injected.
+/// Leaves space for many runs in parallel. A disk that really fills up would be a fault that no seed injected.
 const FREE_BYTES_MIN: u64 = 256 << 20;
 
-/// A run that has ended.
+/// A completed run.
 #[derive(Debug)]
 pub struct Run {
-    /// What it has covered, or the rule that was broken.
+    /// Its coverage, or the violated rule.
     pub verdict: Result<Summary, String>,
     /// The faults and phases, with their times.
     pub story: String,
@@ -67,7 +67,7 @@ pub fn run(simulator: &Path, options: &Options) -> Result<Run> {
     let story = fs::read_to_string(directory.path().join(STORY)).unwrap_or_default();
     // Hints name the configuration, whose directory is the only thing that differs between two runs of a seed.
     let story = story.replace(&*directory.path().to_string_lossy(), ".");
-    let failed = || format!("the simulation of seed {} has failed after:\n{story}", options.seed);
+    let failed = || format!("the simulation of seed {} failed after:\n{story}", options.seed);
     let ended = ended.with_context(failed)?;
     let verdict = fs::read(directory.path().join(driver::VERDICT)).with_context(failed)?;
     let mut verdict: Result<Summary, String> = serde_json::from_slice(&verdict)?;

@@ -23,8 +23,8 @@ use bazaar_sim::{Fault, Options, Run, Summary};
 use clap::Parser;
 use parking_lot::Mutex;
 
-/// Runs the real binaries under random faults, in virtual time. The same seed reproduces a run exactly, as long as the
-/// binaries and the other options are the same. After a code change, it still draws the same faults.
+/// Runs the real binaries under random faults, in virtual time. A seed reproduces a run exactly, given the same
+/// binaries and options. After a code change, it still draws the same faults.
 #[derive(Debug, Parser)]
 #[command(name = "scripts/check/simulate")]
 struct Args {
@@ -37,22 +37,22 @@ struct Args {
     /// The number of seeds.
     #[arg(long, default_value_t = 100, conflicts_with = "minutes")]
     seeds: u64,
-    /// Start new seeds for this long.
+    /// Keep starting new seeds for this long.
     #[arg(long)]
     minutes: Option<u32>,
     /// Inject these kinds of faults [default: each seed chooses some].
     #[arg(long, value_delimiter = ',', value_name = "KINDS")]
     faults: Vec<Fault>,
-    /// The number of seeds that run at the same time [default: the number of cores].
+    /// The number of seeds to run in parallel [default: the number of cores].
     #[arg(long)]
     jobs: Option<NonZeroUsize>,
-    /// Go on after a seed has failed.
+    /// Continue after a seed fails.
     #[arg(long)]
     keep_going: bool,
-    /// The directory with the four binaries [default: that of this binary].
+    /// The directory with the four binaries [default: this binary's directory].
     #[arg(long, value_name = "DIR")]
     programs: Option<PathBuf>,
-    /// The bug to turn on, in binaries that scripts/check/mutants has built.
+    /// The mutant to enable, in binaries built by scripts/check/mutants.
     #[arg(long, value_name = "NAME", requires = "programs")]
     mutant: Option<String>,
     /// Run as the first simulated process, with these options in JSON.
@@ -78,7 +78,7 @@ fn main() -> ExitCode {
 
 fn simulate(args: &Args) -> Result<()> {
     let simulator = env::current_exe()?;
-    let programs = args.programs.as_deref().or(simulator.parent()).context("no directory with programs")?;
+    let programs = args.programs.as_deref().or(simulator.parent()).context("cannot find the binary directory")?;
     let programs = programs.canonicalize().with_context(|| format!("cannot find {}", programs.display()))?;
     let options = Options { seed: 0, faults: args.faults.clone(), programs, mutant: args.mutant.clone() };
     if let Some(seed) = args.seed {
@@ -129,7 +129,7 @@ fn run_seed(args: &Args, simulator: &Path, options: &Options, totals: &Mutex<Tot
     command.extend(args.faults.iter().map(|fault| format!(" --faults {fault}")));
     command.extend(args.programs.iter().map(|directory| format!(" --programs {}", directory.display())));
     command.extend(args.mutant.iter().map(|mutant| format!(" --mutant {mutant}")));
-    print_line(format_args!("{failure}\n  repeat it with: {command}"));
+    print_line(format_args!("{failure}\n  reproduce with: {command}"));
 }
 
 fn show(Run { verdict, story, trace, simulated, directory }: Run) -> Result<()> {
@@ -139,36 +139,36 @@ fn show(Run { verdict, story, trace, simulated, directory }: Run) -> Result<()> 
         Ok(summary) => print_line(summary),
         Err(violation) => {
             print_line(format_args!("VIOLATION: {violation}"));
-            anyhow::bail!("the seed has failed");
+            anyhow::bail!("the seed failed");
         }
     };
     Ok(())
 }
 
 fn report(Totals { passed, failed, simulated, summary }: Totals) -> Result<()> {
-    let seconds = processor_seconds().context("cannot read the processor time")?;
+    let seconds = processor_seconds().context("cannot read the CPU time")?;
     let per_hour = summary.faults.values().sum::<u64>() as f64 / seconds * 3_600.0;
     print_line(format_args!("{passed} seeds passed, with {simulated:.0?} of virtual time:\n{summary}"));
-    print_line(format_args!("{seconds:.0} s of processor time: {per_hour:.0} faults per hour"));
+    print_line(format_args!("{seconds:.0} s of CPU time: {per_hour:.0} faults per hour"));
     ensure!(failed == 0, "{failed} of {} seeds failed", passed + failed);
     Ok(())
 }
 
-/// Of this process and its children; see proc_pid_stat(5).
+/// CPU time of this process and its children; see proc_pid_stat(5).
 fn processor_seconds() -> Option<f64> {
     let stat = fs::read_to_string("/proc/self/stat").ok()?;
     let times = stat.rsplit_once(") ")?.1.split(' ').skip(11).take(4);
     Some(times.map(|ticks| ticks.parse::<f64>().ok()).sum::<Option<f64>>()? / 100.0)
 }
 
-/// Only one thread of a run works at a time, and a switch is much faster within a core. Children inherit this.
+/// Only one thread of a run works at a time, and a context switch is much faster within a core. Children inherit this.
 #[cfg_attr(not(target_os = "linux"), expect(unused_variables))]
 fn use_one_core(job: usize) {
     #[cfg(target_os = "linux")]
     if let Ok(allowed) = rustix::thread::sched_getaffinity(None) {
         let cores: Vec<usize> = (0..rustix::thread::CpuSet::MAX_CPU).filter(|core| allowed.is_set(*core)).collect();
         let mut one = rustix::thread::CpuSet::new();
-        // The system starts a program on its least busy core, so simulators that run side by side get different ones.
+        // The OS starts a process on the least busy core, so concurrent simulators get different ones.
         static FIRST: std::sync::OnceLock<usize> = std::sync::OnceLock::new();
         let first = FIRST.get_or_init(rustix::thread::sched_getcpu);
         one.set(cores[(cores.partition_point(|core| core < first) + job) % cores.len()]);

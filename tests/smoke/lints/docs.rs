@@ -62,7 +62,7 @@ fn every_link_has_a_target_and_the_index_has_every_page() -> Result<()> {
     Ok(())
 }
 
-/// The tests kill the example at every line. That says something about the guide only if both have the same code.
+/// The tests kill the example at every line. That covers the guide only if both have the same code.
 #[test]
 fn the_checkout_of_the_shop_guide_is_that_of_the_example() -> Result<()> {
     let guide = fs::read_to_string(project().join("docs/guides/shop.md"))?;
@@ -71,7 +71,7 @@ fn the_checkout_of_the_shop_guide_is_that_of_the_example() -> Result<()> {
     Ok(())
 }
 
-/// A registry shows the README of a package without the other files of the repository.
+/// A registry shows a package's README without the rest of the repository.
 #[test]
 fn the_readmes_of_the_packages_have_no_relative_links() -> Result<()> {
     let relative = Regex::new(r"\]\([^):]*\)")?;

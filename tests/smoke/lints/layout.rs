@@ -104,7 +104,7 @@ fn top_level_modules_have_one_style_and_no_import_cycles() {
     assert!(cycles.is_empty(), "these imports form cycles: {cycles:#?}");
 }
 
-/// The attributes that skip a test for another reason than a missing feature or another system.
+/// Attributes that skip a test for any reason other than a missing feature or the platform.
 fn unplanned_skips(code: &str) -> Vec<String> {
     static SKIP: LazyLock<Regex> = LazyLock::new(|| Regex::new(r"#\[(cfg_attr\([^\]]*,)?ignore[^\]]*\]").unwrap());
     static PLANNED: LazyLock<Regex> = LazyLock::new(|| {
@@ -115,7 +115,7 @@ fn unplanned_skips(code: &str) -> Vec<String> {
     SKIP.find_iter(&compact).map(|skip| skip.as_str().to_owned()).filter(|skip| !PLANNED.is_match(skip)).collect()
 }
 
-/// With all features on, as on a machine that has everything, no test is left out.
+/// With all features enabled, as on a fully equipped machine, no test is skipped.
 #[test]
 fn a_test_is_skipped_only_for_a_declared_need() {
     for unplanned in ["ignore", r#"ignore = "flaky""#, r#"cfg_attr(feature = "root", ignore = "flaky")"#] {

@@ -1,5 +1,5 @@
-//! Checks of the repository itself, for which no existing linter has a rule. `scripts/check/lint` runs them. They say
-//! nothing about whether the product works, so they are not part of `scripts/test`.
+//! Repository checks that no existing linter covers, run by `scripts/check/lint`. They do not test the product, so they
+//! are not part of `scripts/test`.
 
 mod docs;
 mod layout;

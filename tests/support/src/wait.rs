@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::{Result, bail};
 
-/// Much longer than any condition takes, so that only an error reaches the limit.
+/// Much longer than any condition takes, so that only a real failure times out.
 pub const WAIT_MAX: Duration = Duration::from_secs(60);
 pub const POLL_INTERVAL: Duration = Duration::from_millis(10);
 

@@ -19,7 +19,7 @@ fn confirmed(mirror: &mut Mirror, now: MonotonicTime) -> Vec<LogPosition> {
     mirror.take_confirmations(now).iter().map(|announcement| announcement.entry).collect()
 }
 
-/// The results of the waits that have ended: whether each is current, its version, and whether it may be cached.
+/// The results of completed waits: whether each is current, its version, and whether it is cacheable.
 fn ended_waits(mirror: &mut Mirror, now_ms: u64) -> Vec<(Serving, u64, bool)> {
     let readings = mirror.take_awaited(at(now_ms)).into_values().flatten();
     readings.map(|(_, reading)| (reading.serving, reading.value.unwrap().version, reading.cacheable)).collect()
@@ -53,7 +53,7 @@ fn nothing_is_confirmed_behind_a_change_that_waits_for_a_frontend() {
     assert_eq!(confirmed(&mut mirror, NOW), [entry(12)]);
 }
 
-/// The leader may have shown the entry's log index in a list of its own.
+/// The leader may have exposed the entry's log index in a list that it served.
 #[test]
 fn a_list_waits_even_for_an_entry_without_stocks() {
     let mut mirror = leased_mirror();
@@ -66,7 +66,7 @@ fn a_list_waits_even_for_an_entry_without_stocks() {
 fn a_lookup_waits_only_for_what_was_confirmed_before_it() {
     let mut mirror = leased_mirror();
     let cache = frontend(&mut mirror, &[]);
-    // These are more entries than a leader announces ahead.
+    // More entries than a leader announces in advance.
     let last = 110;
     for index in 11..=last {
         announce(&mut mirror, index, "A");

@@ -1,4 +1,4 @@
-//! The rules of the mirror, with their numbers (R) from `docs/internals/leases.md`.
+//! The mirror's rules, numbered (R) as in `docs/internals/leases.md`.
 
 mod announcements;
 mod incoming;
@@ -54,7 +54,7 @@ fn leased_mirror() -> Mirror {
     mirror
 }
 
-/// A frontend that has cached these stocks, and got a lease at 2 s.
+/// A frontend that cached these stocks and was granted a lease at 2 s.
 fn frontend(mirror: &mut Mirror, stocks: &[&str]) -> CacheId {
     let cache = mirror.connect();
     assert!(mirror.renew(cache, at(2_000)).is_some());

@@ -158,7 +158,7 @@ impl Access {
         let is_unsafe = if self.has_bundle_token { !url.starts_with("https:") } else { is_exposed(url) };
         if is_unsafe && !self.token_over_http {
             let next = "use https, or allow it with --token-over-http";
-            bail!(CliError::new(Exit::Usage, format!("{url} would get the token unencrypted; {next}")));
+            bail!(CliError::new(Exit::Usage, format!("refusing to send the token unencrypted to {url}; {next}")));
         }
         Ok(())
     }

@@ -48,10 +48,10 @@ pub(crate) fn untrusted(url: &str, why: &rustls::Error) -> String {
 fn next_step(error: &ApiError) -> Option<String> {
     match error.kind {
         ErrorKind::StockNotFound => Some(format!("list all stocks with {}", hint::quoted("stocks"))),
-        ErrorKind::KeyNotFound => Some("no trade was decided under this key yet".into()),
+        ErrorKind::KeyNotFound => Some("no outcome is recorded for this key yet".into()),
         ErrorKind::OrderNotFound => Some(format!("list the newest orders with {}", hint::quoted("orders"))),
         ErrorKind::BasketNotFound => Some(format!("list the open holds with {}", hint::quoted("basket holds"))),
-        ErrorKind::StockClosed => Some(format!("its manager can open it with {}", hint::quoted("stocks open"))),
+        ErrorKind::StockClosed => Some(format!("reopen it with {}", hint::quoted("stocks open"))),
         ErrorKind::AccountRequired => Some("use --account".into()),
         _ if matches!(error.code, 503 | 507) => Some(format!("see {}", hint::quoted("status"))),
         _ => None,

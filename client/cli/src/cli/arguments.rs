@@ -52,7 +52,7 @@ fn paths_to(name: &str, command: &Command) -> Vec<String> {
 /// Prints clap's help or usage error and exits. Errors are printed as JSON if JSON output was requested.
 fn exit_with(error: &Error) -> ! {
     // The standard library's message for text that is not a number is obscure, so replace it with a hint.
-    let message = error.to_string().replace("invalid digit found in string", "give a whole number");
+    let message = error.to_string().replace("invalid digit found in string", "expected a whole number");
     let words: Vec<String> = std::env::args_os().map(|word| word.to_string_lossy().into_owned()).collect();
     match message.strip_prefix("error: ") {
         Some(reason) if wants_json(&words, std::env::var("BAZAAR_OUTPUT").ok().as_deref()) => {

@@ -104,9 +104,9 @@ pub enum Command {
     },
     /// Trade several stocks atomically, or hold them until payment.
     Basket(basket::BasketArgs),
-    /// Return a buy, in full or in part, at its original price.
+    /// Return all or part of a purchase at its original price.
     Return(trade::ReturnArgs),
-    /// Show what an account owns and holds.
+    /// Show what an account owns and has on hold.
     #[command(after_help = account::EXAMPLES)]
     Account {
         /// The account to show.

@@ -103,7 +103,7 @@ pub struct LoadReport {
 
 /// The hint for looking up the outcome of the trade with this key.
 pub(super) fn undecided_line(key: &IdempotencyKey) -> String {
-    format!("outcome of a trade unknown; look it up with: {}", hint::command("order").arguments(format!("--key {key}")))
+    format!("trade outcome unknown; look it up with: {}", hint::command("order").arguments(format!("--key {key}")))
 }
 
 impl LoadReport {
@@ -214,8 +214,10 @@ impl Report for LoadReport {
             text += ", interrupted";
         }
         text += &format!("\ncache: {hit} hits, {miss} misses, {bypass} bypassed");
-        text +=
-            &format!("\ntrades: {} accepted, {} rejected, {} replayed", self.accepted, self.rejected, self.replayed);
+        text += &format!(
+            "\ntrades: {} accepted, {} rejected, {} deduplicated",
+            self.accepted, self.rejected, self.replayed
+        );
         for complaint in &self.complaints {
             text += &format!("\n! {complaint}");
         }

@@ -44,7 +44,7 @@ impl LocalCluster {
             None => {
                 bail!(CliError::new(
                     Exit::Unavailable,
-                    format!("{name} does not respond; see: {}", hint::command("cluster status"))
+                    format!("{name} is not responding; see: {}", hint::command("cluster status"))
                 ))
             }
         }
@@ -81,7 +81,7 @@ impl LocalCluster {
             // healing.
             Ok(_) | Err(Failure::Refused(_)) => return Ok(None),
             Err(failure) => {
-                bail!(CliError::new(Exit::Unavailable, format!("cannot ask {name} ({failure}); try again")))
+                bail!(CliError::new(Exit::Unavailable, format!("cannot query {name} ({failure}); try again")))
             }
         }
         process.heal()?;
@@ -108,7 +108,7 @@ impl LocalCluster {
             let name = process.label.name;
             ensure!(
                 Instant::now() < deadline,
-                "{name} did not react to the signal; see: {}",
+                "{name} did not respond to the signal; see: {}",
                 hint::command("cluster status")
             );
             sleep(PAUSE).await;

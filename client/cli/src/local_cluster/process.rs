@@ -128,7 +128,7 @@ impl Running {
             return Ok(());
         }
         let changed = timeout(SIGNAL_TIMEOUT, self.wait_for(state)).await;
-        changed.with_context(|| format!("process {} did not react to the signal; check the disk", self.pid))?
+        changed.with_context(|| format!("process {} did not respond to the signal; check the disk", self.pid))?
     }
 
     /// Waits until the process reaches this state or exits.

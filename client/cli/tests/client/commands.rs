@@ -15,7 +15,7 @@ use crate::{
     support::{bazaar, closed_port, cluster_of_one, command, ended, in_time, text},
 };
 
-/// The report of a workload, which must end with this exit code.
+/// Runs a workload, asserts its exit code and returns its report.
 async fn workload(fake: &Fake, flags: &str, code: i32) -> Value {
     let args: Vec<&str> = ["workload", "--output", "json"].into_iter().chain(flags.split(' ')).collect();
     let output = bazaar(fake, &args).await;
@@ -96,7 +96,7 @@ async fn experiments_trade_only_their_own_stocks_and_remove_them() {
         assert!(output.status.success() && fake.state().orders.len() > orders, "{line}: {output:?}");
         assert_eq!(fake.state().stocks, before, "{line}");
     }
-    // Now the configuration belongs to another cluster than the URL.
+    // Now the configuration and the URL refer to different clusters.
     fake.state().cluster_id = Some("other".into());
     let output = bazaar(&fake, &["bench", "--own-stocks", "--config", &config]).await;
     ended(&output, 1, "no replica in --config");
@@ -170,7 +170,7 @@ async fn every_trade_is_one_line_with_its_price_and_key() {
     let buy = ["trade", "buy", "GameStart", "3", "--key", "k"];
     let printed = async |args: &[&str]| text(&bazaar(&fake, args).await.stdout);
     assert_eq!(printed(&buy).await, "order 1: bought 3 GameStart at 15.99, key k\n");
-    let replayed = "order 1: bought 3 GameStart at 15.99, key k (used before; this is the original order)\n";
+    let replayed = "order 1: bought 3 GameStart at 15.99, key k (duplicate key; original order shown)\n";
     assert_eq!(printed(&buy[1..]).await, replayed);
     let several = printed(&["sell", "GameStart", "1", "-n", "3"]).await;
     let lines: Vec<&str> = several.lines().take_while(|line| !line.is_empty()).collect();
@@ -209,7 +209,7 @@ async fn an_order_is_found_by_its_key() {
     let by_number = bazaar(&fake, &order(&["1"])).await;
     let by_key = bazaar(&fake, &order(&["--key", "my key"])).await;
     assert_eq!((by_key.status.code(), text(&by_key.stdout)), (Some(0), text(&by_number.stdout)));
-    ended(&bazaar(&fake, &order(&["--key", "other"])).await, 5, "no trade was decided under this key");
+    ended(&bazaar(&fake, &order(&["--key", "other"])).await, 5, "no outcome is recorded for this key");
     ended(&bazaar(&fake, &order(&[])).await, 2, "required arguments were not provided");
 }
 
@@ -297,7 +297,7 @@ async fn failover_needs_a_cluster_of_bazaar_cluster() {
     let output = bazaar(&fake, &["failover", "--config", &config, "--data", data.to_str().unwrap()]).await;
     assert_eq!(output.status.code(), Some(3));
     assert!(text(&output.stderr).contains("no cluster in"), "{}", text(&output.stderr));
-    // A cluster is there, but it is not the running one.
+    // A cluster exists there, but not the running one.
     fs::create_dir_all(data.join("run")).unwrap();
     fs::write(data.join("run/lock"), "").unwrap();
     let output = bazaar(&fake, &["failover", "--config", &config, "--data", data.to_str().unwrap()]).await;
@@ -314,7 +314,7 @@ async fn errors_are_one_line_with_the_next_step() {
     assert!(text(&missing.stderr).contains("--config"), "{}", text(&missing.stderr));
     let unknown = bazaar(&fake, &["query", "Nobody"]).await;
     ended(&unknown, 5, "stock_not_found; list all stocks");
-    // On a busy machine, the command also says that it waits.
+    // On a busy machine, the command also reports that it is waiting.
     assert_eq!(text(&unknown.stderr).lines().filter(|line| !line.starts_with("waiting for ")).count(), 1);
     let (_socket, address) = closed_port().await;
     let refused = bazaar(&fake, &["order", "1", "--url", &format!("http://{address}")]).await;

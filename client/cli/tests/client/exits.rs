@@ -44,7 +44,7 @@ async fn errors_are_json_if_the_output_is() {
     for (args, code, hint) in [
         (&["query", "Nobody"][..], 5, "bazaar stocks"),
         (&["query", "BoarCo", "--no-such-flag"], 2, "--no-such-flag"),
-        (&["order", "abc"], 2, "give a whole number"),
+        (&["order", "abc"], 2, "expected a whole number"),
         (&["tour"], 2, "--yes"),
     ] {
         let output = bazaar(&fake, &[args, &["--output", "json"]].concat()).await;
@@ -123,8 +123,8 @@ async fn errors_explain_invalid_arguments() {
     let directory = tempfile::tempdir().unwrap();
     let config = cluster_of_one(&fake, directory.path()).await;
     ended(&bazaar(&fake, &["trade", "buy", "BoarCo", "-1"]).await, 2, "whole number from 1");
-    ended(&bazaar(&fake, &["order", "abc"]).await, 2, "give a whole number");
-    ended(&bazaar(&fake, &["orders", "--after", "x"]).await, 2, "give a whole number");
+    ended(&bazaar(&fake, &["order", "abc"]).await, 2, "expected a whole number");
+    ended(&bazaar(&fake, &["orders", "--after", "x"]).await, 2, "expected a whole number");
     ended(&bazaar(&fake, &["log", "--replica", "9", "--config", &config]).await, 2, "unknown replica 9");
     ended(&bazaar(&fake, &["backup", "b", "--replica", "9", "--config", &config]).await, 2, "unknown replica 9");
 }
@@ -228,7 +228,7 @@ async fn a_full_disk_is_an_error_but_a_closed_pipe_is_not() {
             in_time(child.wait_with_output()).await.unwrap()
         };
         let full = File::options().write(true).open("/dev/full").unwrap();
-        ended(&into(full.into()).await, 1, "cannot write to standard output: No space left on device");
+        ended(&into(full.into()).await, 1, "cannot write to stdout: No space left on device");
         let (reader, writer) = std::io::pipe().unwrap();
         drop(reader);
         let output = into(writer.into()).await;
@@ -258,7 +258,7 @@ async fn a_trade_whose_result_cannot_be_written_names_its_key() {
 #[tokio::test]
 async fn a_token_goes_to_another_machine_without_tls_only_if_the_user_allows_it() {
     let fake = Fake::start().await;
-    // This address leads to the fake, although it is not a loopback address.
+    // This address reaches the fake, although it is not a loopback address.
     let url = fake.url().replace("127.0.0.1", "0.0.0.0");
     let directory = tempfile::tempdir().unwrap();
     let (_reserved, closed) = closed_port().await;

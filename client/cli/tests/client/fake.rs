@@ -27,33 +27,33 @@ use tokio::net::TcpListener;
 
 /// The initial quantity of each stock.
 const LISTED: u64 = 1_000;
-/// The most entries that a replica returns for one request.
+/// The maximum number of entries that a replica returns per request.
 pub(crate) const LOG_ENTRIES_MAX: usize = 1_000;
 
-/// The data of the fake, and its faults.
+/// The fake's data and injected faults.
 #[derive(Debug, Default)]
 pub(crate) struct FakeState {
     pub(crate) stocks: BTreeMap<StockName, StockView>,
     pub(crate) orders: Vec<OrderView>,
     /// The ids of the open holds.
     pub(crate) holds: BTreeSet<u64>,
-    /// This many events, which change nothing, follow the last order.
+    /// The number of no-op events after the last order.
     pub(crate) late_events: u64,
-    /// Pages have at most this many items, whatever their limit. A frontend ends a page early too.
+    /// Caps the page size regardless of the requested limit. A real frontend also returns short pages.
     pub(crate) page_items_max: Option<usize>,
-    /// Items with these numbers or ids are left out of their pages, as a filter does. So a page can be empty.
+    /// Items with these numbers or ids are omitted from their pages, as if filtered, so a page can be empty.
     pub(crate) filtered: std::ops::Range<u64>,
     /// The order with this number is reported as not found.
     pub(crate) lost: Option<u64>,
-    /// This many trades get 503 and do not happen.
+    /// This many trades get 503 and are not applied.
     pub(crate) refused_trades: u32,
-    /// This many trades happen, but get 504.
+    /// This many trades are applied but get 504.
     pub(crate) unknown_trades: u32,
-    /// This many trades happen, but get 502 from a proxy.
+    /// This many trades are applied but get 502 from a proxy.
     pub(crate) foreign_trades: u32,
-    /// Trades and changes of stocks happen, but are never answered.
+    /// Trades and stock changes are applied but never get a response.
     pub(crate) is_silent: bool,
-    /// The header `Authorization` of all trades.
+    /// The `Authorization` header of each trade.
     pub(crate) authorizations: Vec<String>,
     /// Lookups return this version instead of the real one.
     pub(crate) shown_version: Option<u64>,
@@ -74,7 +74,7 @@ pub(crate) struct FakeState {
     added: HashSet<String>,
 }
 
-/// A running fake. It stops with the runtime of the test.
+/// A running fake. It stops with the test's runtime.
 #[derive(Debug, Clone)]
 pub(crate) struct Fake {
     pub(crate) state: Arc<Mutex<FakeState>>,
@@ -108,7 +108,7 @@ impl Fake {
         serve(&self.state).await
     }
 
-    /// Adds orders that buy and sell one unit of BoarCo in turn, without a request.
+    /// Adds orders that alternately buy and sell one unit of BoarCo, without a request.
     pub(crate) fn make_orders(&self, count: usize) {
         let FakeState { stocks, orders, .. } = &mut *self.state();
         let stock = stocks.get_mut(&StockName::new("BoarCo").unwrap()).unwrap();
@@ -130,7 +130,7 @@ impl Fake {
     }
 }
 
-/// The order that has left `stock` as it is now.
+/// The order that produced the current state of `stock`.
 fn new_order(number: u64, stock: &StockView, side: Side, quantity: Quantity, key: IdempotencyKey) -> OrderView {
     OrderView {
         transaction_number: None,
@@ -191,7 +191,7 @@ async fn withhold(State(state): Shared, method: Method, response: Response) -> R
 
 fn error(kind: ErrorKind) -> Response {
     let status = StatusCode::from_u16(kind.status()).unwrap();
-    // Commands show the message, so a test can tell from it which error has ended a command.
+    // Commands show the message, so a test can tell which error ended a command.
     let mut body = json!({"error": {"code": kind.status(), "message": kind.as_str(), "kind": kind}});
     // Only changes get errors of these kinds here.
     match kind {
@@ -203,7 +203,7 @@ fn error(kind: ErrorKind) -> Response {
 }
 
 impl FakeState {
-    /// Cuts the first page off `items`. Returns it with the cursor of the next page, which is the `field` of its last
+    /// Splits the first page off `items`. Returns it with the cursor of the next page, which is the `field` of its last
     /// item, or null if no item follows.
     fn page(&self, query: &Parameters, field: &str, mut items: impl Iterator<Item = Value>) -> (Vec<Value>, Value) {
         let limit: usize = query["limit"].parse().unwrap();
@@ -214,7 +214,7 @@ impl FakeState {
         (page, next)
     }
 
-    /// The stocks that match the parameters `after` and `prefix`.
+    /// The stocks that match the `after` and `prefix` parameters.
     fn stocks_of(&self, query: &Parameters) -> impl Iterator<Item = &StockView> {
         let [after, prefix] = ["after", "prefix"].map(|name| query.get(name).cloned().unwrap_or_default());
         self.stocks
@@ -329,7 +329,7 @@ async fn change_stock(State(state): Shared, headers: HeaderMap, Json(body): Json
             .into_response();
     }
     if body["action"] == "set" {
-        // Somebody else counts every stock between a read and this request.
+        // Another client recounts every stock between a read and this request.
         let updated = Json(json!({"data": {"name": name, "stock_version": 3, "shortfall": 0}})).into_response();
         return if body["since"].is_null() { updated } else { error(ErrorKind::StockChanged) };
     }

@@ -1,4 +1,4 @@
-//! Runs the command-line client against a fake server.
+//! Runs the CLI against a fake server.
 
 mod commands;
 mod exits;

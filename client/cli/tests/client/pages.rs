@@ -1,4 +1,4 @@
-//! Commands that need several pages or several rounds of requests lose, repeat and reorder nothing.
+//! Commands that paginate or batch their requests never drop, duplicate or reorder items.
 
 use std::fs;
 
@@ -16,9 +16,9 @@ use crate::{
 
 /// Two full pages and one more item.
 const MANY: usize = 2 * PAGE_ORDERS_MAX + 1;
-/// How many stocks an import changes at once, and how many holds are cancelled at once.
+/// How many stocks are imported, or holds cancelled, at a time.
 const AT_ONCE: usize = 64;
-/// Pages that are full, and pages that end before their limit.
+/// Full pages and short pages.
 const PAGE_SIZES: [Option<usize>; 2] = [None, Some(PAGE_ORDERS_MAX / 3)];
 
 /// The JSON output of a command, which must succeed.
@@ -33,7 +33,7 @@ fn column(list: &Value, field: &str) -> Value {
     list.as_array().unwrap().iter().map(|item| item[field].clone()).collect()
 }
 
-/// Adds stocks, and returns their names in order.
+/// Adds stocks and returns their names in order.
 fn add_stocks(fake: &Fake, prefix: &str, count: usize) -> Vec<StockName> {
     let stocks = &mut fake.state().stocks;
     let model = stocks.values().next().unwrap().clone();
@@ -96,7 +96,7 @@ async fn lists_continue_after_an_empty_page() {
     assert_eq!(report(&fake, "basket holds --made-by till --cancel").await, json!({"cancelled": 2}));
 }
 
-/// A replica ends a page of its log early if the entries are large.
+/// A replica returns a short log page if the entries are large.
 #[tokio::test]
 async fn the_log_is_listed_across_short_pages() {
     let fake = Fake::start().await;
@@ -161,7 +161,7 @@ async fn check_reads_the_orders_and_events_of_all_pages() {
         check(0, &format!("PASS order numbers have no gaps 1..{MANY} ")).await;
     }
     fake.state().orders[MANY - 1].key = "k1".parse().unwrap();
-    check(1, &format!("order {MANY} has the key k1 of an earlier order")).await;
+    check(1, &format!("order {MANY} reuses the key k1 of an earlier order")).await;
     fake.state().stocks.values_mut().for_each(|stock| stock.trade_volume += 1);
     check(1, "replica 1: BoarCo").await;
 }

@@ -47,7 +47,7 @@ async fn a_change_with_an_unknown_outcome_can_be_repeated_with_its_key() {
     let output = bazaar(&fake, &add).await;
     assert_eq!(output.status.code(), Some(4));
     assert!(text(&output.stderr).contains("retry safely with --key 'k'"), "{}", text(&output.stderr));
-    let expected = "added NewCo: 500 at 9.99 (this key was used before; nothing changed)\n";
+    let expected = "added NewCo: 500 at 9.99 (duplicate key; nothing changed)\n";
     assert_eq!(text(&bazaar(&fake, &add).await.stdout), expected);
     let again = bazaar(&fake, &[&add[..7], &["--config", &config]].concat()).await;
     ended(&again, 5, "already_listed");
@@ -63,5 +63,5 @@ async fn an_import_names_a_stock_that_somebody_else_has_counted_meanwhile() {
     let output = bazaar(&fake, &["stocks", "import", path.to_str().unwrap(), "--update", "--config", &config]).await;
     let expected = "GameStart: price 15.99 -> 2.00\nupdated 1 stock (GameStart)\ncannot import BoarCo: ";
     assert!(output.status.code() == Some(5) && text(&output.stdout).starts_with(expected), "{output:?}");
-    ended(&output, 5, "1 stock changed meanwhile");
+    ended(&output, 5, "1 stock changed concurrently");
 }

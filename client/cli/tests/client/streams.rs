@@ -151,7 +151,7 @@ async fn a_followed_log_shows_every_new_entry_until_ctrl_c() {
     let mut running = Running::start(&fake, &args);
     assert_eq!((running.number("index").await, running.number("index").await), (4, 5));
     fake.state().page_items_max = Some(LOG_ENTRIES_MAX - 1);
-    // The second time, the command needs three requests to catch up, and their pages end early.
+    // The second time, the command needs three requests to catch up, and gets short pages.
     for new in [6..=7, 8..=8 + 2 * LOG_ENTRIES_MAX] {
         fake.make_orders(new.clone().count());
         for index in new {

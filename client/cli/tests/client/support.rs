@@ -12,10 +12,10 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
 use crate::fake::Fake;
 
-/// Far longer than anything takes, so that only a bug causes a timeout.
+/// Generous, so that only a bug causes a timeout.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The binary, without the environment variables of the user who runs the tests.
+/// The binary, isolated from the user's environment variables.
 pub(crate) fn command(fake: &Fake, args: &[&str]) -> tokio::process::Command {
     let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_bazaar"));
     let own = std::env::vars_os().map(|(name, _)| name).filter(|name| name.to_string_lossy().starts_with("BAZAAR_"));
@@ -39,7 +39,7 @@ pub(crate) async fn bazaar(fake: &Fake, args: &[&str]) -> Output {
 pub(crate) async fn closed_port() -> ((TcpStream, TcpListener), SocketAddr) {
     let socket = TcpSocket::new_v4().unwrap();
     socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
-    // macOS does not answer on a port that is only bound, but refuses on a connected one.
+    // macOS ignores connections to a port that is only bound, but refuses them on a connected one.
     let peer = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let socket = socket.connect(peer.local_addr().unwrap()).await.unwrap();
     let address = socket.local_addr().unwrap();
@@ -50,7 +50,7 @@ pub(crate) fn text(bytes: &[u8]) -> String {
     String::from_utf8(bytes.to_vec()).unwrap()
 }
 
-/// Checks that a command has ended with this exit code, and with `hint` in its standard error.
+/// Asserts that a command exited with this code and printed `hint` to stderr.
 #[track_caller]
 pub(crate) fn ended(output: &Output, code: i32, hint: &str) {
     let stderr = text(&output.stderr);
@@ -59,7 +59,7 @@ pub(crate) fn ended(output: &Output, code: i32, hint: &str) {
     assert!(stderr.lines().filter(|line| line.starts_with("error: ")).count() <= 1, "{stderr}");
 }
 
-/// Writes the configuration of a cluster with one replica, where all addresses belong to the fake.
+/// Writes a single-replica configuration whose addresses all point to the fake.
 pub(crate) async fn cluster_of_one(fake: &Fake, directory: &Path) -> String {
     let catalog = fake.another().await;
     let service = fake.another().await;
@@ -67,13 +67,13 @@ pub(crate) async fn cluster_of_one(fake: &Fake, directory: &Path) -> String {
     write_config(directory, [catalog, service, fake.another().await, admin])
 }
 
-/// Writes the configuration of a cluster with one replica and these addresses.
+/// Writes a single-replica configuration with these addresses.
 pub(crate) fn write_config(directory: &Path, [catalog, service, peers, admin]: [SocketAddr; 4]) -> String {
     let text = format!(
         "[catalog]\nservice = \"{catalog}\"\n\
          [[replica]]\nid = 1\nservice = \"{service}\"\npeers = \"{peers}\"\nadmin = \"{admin}\"\n"
     );
-    // Marks the directory as one of 'bazaar cluster'.
+    // Marks the directory as managed by 'bazaar cluster'.
     fs::create_dir_all(directory.join("run")).unwrap();
     fs::write(directory.join("run/lock"), "").unwrap();
     let path = directory.join("cluster.toml");

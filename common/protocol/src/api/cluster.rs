@@ -311,8 +311,8 @@ pub fn is_restored_after(cluster: &str, other: &str) -> bool {
 }
 
 /// The hint for an operator whose replicas have lost the data of a cluster that the catalog or a frontend remembers.
-pub const LOST_CLUSTER_HINT: &str = "start the replicas with their data directories, or restore a backup; to give that \
-     cluster up instead, stop the catalog and the frontends, delete the catalog's data directory, and start them again";
+pub const LOST_CLUSTER_HINT: &str = "start the replicas with their data directories, or restore a backup; to abandon \
+     that cluster instead, stop the catalog and the frontends, delete the catalog's data directory, and restart them";
 
 /// The digest of a replica's orders.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

@@ -53,7 +53,7 @@ impl FromStr for ClusterNumber {
         let is_valid = number.bytes().all(|byte| byte.is_ascii_digit()) && cluster.is_none_or(is_cluster_id);
         match number.parse() {
             Ok(number) if is_valid => Ok(Self { number, cluster: cluster.map(Arc::from) }),
-            _ => Err(InvalidValue("give a whole number, or NUMBER@CLUSTER".into())),
+            _ => Err(InvalidValue("expected a whole number, or NUMBER@CLUSTER".into())),
         }
     }
 }
@@ -90,7 +90,7 @@ mod tests {
         }
         for malformed in ["", "@c", "1@", "1@a b", "1@a\nb", "+1", "-1", "x@c", "1.0", "18446744073709551616@c"] {
             let error = malformed.parse::<ClusterNumber>().unwrap_err().to_string();
-            assert_eq!(error, "give a whole number, or NUMBER@CLUSTER", "{malformed}");
+            assert_eq!(error, "expected a whole number, or NUMBER@CLUSTER", "{malformed}");
         }
     }
 }

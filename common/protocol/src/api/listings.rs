@@ -273,8 +273,8 @@ pub async fn execute(leader: &impl Leader, listing: Listing, named: Option<&str>
         // Replace the usual message. It reports the current version, which may equal the number that the client sent.
         Decided { result: Err(error), is_replay } if error.kind == ErrorKind::StockChanged => {
             let message = format!(
-                "the stock may have changed: the cluster was restored or replaced; look the stock up again, and name the \
-                 cluster in X-Cluster-Id or with --if-version VERSION@{current}"
+                "the stock may have changed: the cluster was restored or replaced; look the stock up again, and \
+                 specify the cluster in X-Cluster-Id or with --if-version VERSION@{current}"
             );
             Ok(Decided { result: Err(ApiError { message, ..error }), is_replay })
         }

@@ -327,10 +327,10 @@ impl ClusterConfig {
             return fail("no replicas; add at least one [[replica]] section, usually three".into());
         }
         if let Some(pair) = self.replicas.windows(2).find(|pair| pair[0].id == pair[1].id) {
-            return fail(format!("replica.id: two replicas have the id {}", pair[0].id));
+            return fail(format!("replica.id: duplicate id {}", pair[0].id));
         }
         if self.replicas[0].id == 0 {
-            return fail("replica.id: expected a number from 1, got 0".into());
+            return fail("replica.id: expected at least 1, got 0".into());
         }
         let mut users: HashMap<Address, String> = HashMap::new();
         for (address, user) in self.addresses() {

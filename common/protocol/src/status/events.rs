@@ -129,7 +129,7 @@ impl fmt::Display for CaughtUp {
             _ => format!("entries {} to {index}", index.saturating_sub(entries - 1)),
         };
         match (by_snapshot, entries) {
-            (false, 0) => write!(f, "is up to date, and had missed no entries"),
+            (false, 0) => write!(f, "was already up to date"),
             (false, _) => write!(f, "caught up in {took_ms} ms by replaying {replayed}"),
             (true, 0) => write!(f, "caught up in {took_ms} ms by snapshot"),
             (true, _) => write!(f, "caught up in {took_ms} ms by snapshot and {replayed}"),
@@ -264,18 +264,18 @@ impl fmt::Display for EventDetails {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let seconds = |ms: &u64| Duration::from_millis(*ms).as_secs_f64();
         match self {
-            Self::Started { starts: 1 } => write!(f, "started for the first time with this log"),
-            Self::Started { starts } => write!(f, "started (start {starts} with this data directory)"),
+            Self::Started { starts: 1 } => write!(f, "started for the first time"),
+            Self::Started { starts } => write!(f, "restarted (start number {starts})"),
             Self::SetAside { directory, reason } => {
                 write!(f, "moved its corrupt files to {directory}: {reason}")
             }
             Self::Stopping => write!(f, "stopping"),
-            Self::StoodForElection => write!(f, "stands for election, and votes for itself"),
+            Self::StoodForElection => write!(f, "started an election and voted for itself"),
             Self::LeaderLost { leader, exited: true } => {
-                write!(f, "the leader, replica {leader}, has exited; standing for election")
+                write!(f, "the leader, replica {leader}, has exited; starting an election")
             }
             Self::LeaderLost { leader, exited: false } => {
-                write!(f, "the leader, replica {leader}, does not respond; standing for election")
+                write!(f, "the leader, replica {leader}, does not respond; starting an election")
             }
             Self::Voted { candidate, term, is_pre_vote: false } => {
                 write!(f, "voted for replica {candidate} in term {term}")
@@ -293,8 +293,8 @@ impl fmt::Display for EventDetails {
             Self::Truncated { first, last } => {
                 write!(f, "removed uncommitted entries {first} to {last} from its log")
             }
-            Self::Isolated => write!(f, "is cut off from the other replicas"),
-            Self::Healed => write!(f, "is no longer cut off"),
+            Self::Isolated => write!(f, "is isolated from the other replicas"),
+            Self::Healed => write!(f, "is no longer isolated"),
             Self::Elected => write!(f, "elected leader"),
             Self::Ready => write!(f, "accepts trades"),
             Self::QuorumLost => write!(f, "has lost its majority"),
@@ -308,12 +308,12 @@ impl fmt::Display for EventDetails {
             }
             Self::Transferring { to, reason } => write!(f, "transferring leadership to replica {to}: {reason}"),
             Self::TransferFailed { reason } => write!(f, "leadership transfer failed: {reason}"),
-            Self::Snapshot { index } => write!(f, "new snapshot of the log up to index {index}"),
+            Self::Snapshot { index } => write!(f, "new snapshot of the log up to entry {index}"),
             Self::SnapshotSent { to, index, took_ms } => {
-                write!(f, "sent replica {to} a snapshot up to index {index} in {:.1} s", seconds(took_ms))
+                write!(f, "sent replica {to} a snapshot up to entry {index} in {:.1} s", seconds(took_ms))
             }
             Self::SnapshotInstalled { from, index, bytes } => {
-                write!(f, "installed a snapshot up to index {index} from replica {from} ({bytes} bytes)")
+                write!(f, "installed a snapshot up to entry {index} from replica {from} ({bytes} bytes)")
             }
             Self::VotersChanged { voters } => {
                 let voters: Vec<String> = voters.iter().map(u64::to_string).collect();
@@ -329,7 +329,7 @@ impl fmt::Display for EventDetails {
             Self::FollowerBack { replica, silent_ms } => {
                 write!(f, "replica {replica} is responding again after {:.1} s", seconds(silent_ms))
             }
-            Self::Other => write!(f, "an event of another version"),
+            Self::Other => write!(f, "an event from another version"),
         }
     }
 }
@@ -345,7 +345,7 @@ mod tests {
         let event = RaftEvent::new(5, 7, EventDetails::LeaderLost { leader: 3, exited: false });
         let expected = json!({
             "unix_ms": 5, "term": 7, "kind": "election",
-            "what": "the leader, replica 3, does not respond; standing for election",
+            "what": "the leader, replica 3, does not respond; starting an election",
             "details": {"event": "leader_lost", "leader": 3, "exited": false},
         });
         assert_eq!(serde_json::to_value(&event).unwrap(), expected);

@@ -49,7 +49,7 @@ pub fn find(reports: &[ReplicaReport], at_catalog: Option<&[FrontendStatus]>) ->
     // A frontend that only the catalog knows reaches no replica, unless the leader has only just started.
     let is_unheard = catalog_knows_all && leader.is_some_and(|leader| is_overdue(leader.uptime_ms));
     for entry in only_at_catalog {
-        let problem = entry.link.problem.clone().or(is_unheard.then(|| "reaches no replica".into()));
+        let problem = entry.link.problem.clone().or(is_unheard.then(|| "cannot reach any replica".into()));
         if problem.is_some() {
             found.push(FrontendReport::new(&entry.public, problem));
         }
@@ -71,7 +71,7 @@ fn seen_by(observers: &[&Health], leader: Option<&Health>, address: &str) -> Opt
     let any_is = |state| links.iter().flatten().any(|link| link.state == state);
     if !any_is(LinkState::Up) && !any_is(LinkState::Unstable) {
         // No replica has a working link. If any replica was notified of a shutdown, the frontend stopped gracefully.
-        let problem = "down, or reaches no replica".to_owned();
+        let problem = "down, or cannot reach any replica".to_owned();
         return if any_is(LinkState::Stopped) { None } else { Some(FrontendReport::new(address, Some(problem))) };
     }
     let known_ms = links.iter().flatten().map(|link| link.known_ms).max().unwrap_or(0);
@@ -134,7 +134,7 @@ mod tests {
             ([None, up, up], Some("cannot reach replica 1"), true),
             ([up, up, Some(Silent)], Some("cannot reach replica 3"), false),
             ([up, Some(Unstable), up], Some("keeps losing contact with replica 2"), true),
-            ([Some(Silent), None, Some(Silent)], Some("down, or reaches no replica"), false),
+            ([Some(Silent), None, Some(Silent)], Some("down, or cannot reach any replica"), false),
         ] {
             let found = find(&reports(states, |_| {}), None).remove(0);
             assert_eq!((found.problem.as_deref(), found.takes_trades), (problem, takes_trades), "{states:?}");
@@ -162,7 +162,7 @@ mod tests {
             let problem = (health.id == 1).then(String::new);
             health.catalog = Some(HolderStatus { round_trip_micros: None, problem });
         };
-        assert_eq!(remarks(cut_off), "; the catalog loses contact with replica 1");
+        assert_eq!(remarks(cut_off), "; the catalog keeps losing contact with replica 1");
     }
 
     #[test]
@@ -185,7 +185,7 @@ mod tests {
         };
         assert_eq!(problems(&[("a:1", Some("slow"))]), ["slow"]);
         assert_eq!(problems(&[]), ["not connected to the catalog"]);
-        assert_eq!(problems(&[("a:1", None), ("b:1", None)]), ["", "reaches no replica"]);
+        assert_eq!(problems(&[("a:1", None), ("b:1", None)]), ["", "cannot reach any replica"]);
         assert_eq!(problems(&[("nat:1", None)]), [""]);
     }
 }

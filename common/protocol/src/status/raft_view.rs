@@ -273,7 +273,7 @@ mod tests {
         LogPosition { term, index }
     }
 
-    /// Term 1 is purged up to index 4, term 3 begins at index 8, and the entries up to 10 of 12 are committed.
+    /// Term 1 is purged up to index 4, term 3 starts at index 8, and 10 of the 12 entries are committed.
     fn leader() -> LogView {
         LogView {
             first: Some(5),

@@ -1,4 +1,4 @@
-//! A client trades without a pause, in virtual time, while a lease holder misbehaves (R10).
+//! A client trades continuously, in virtual time, while a lease holder misbehaves (R10).
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use bazaar_protocol::{
     delay_budget::{DelayBudget, Holder},
 };
 
-/// With the margin. All times are in milliseconds.
+/// Includes the margin. All times are in milliseconds.
 const LEASE: u64 = 1_100;
 const RUN: u64 = 300_000;
 

@@ -1,4 +1,4 @@
-//! CSV files of spreadsheets and shops.
+//! CSV files exported from spreadsheets and shops.
 
 use bazaar_protocol::{
     config::{
@@ -14,7 +14,7 @@ fn import_stocks(file: &[u8], renamed: &[(String, String)]) -> Result<Import, Co
     stocks_file::import_stocks(file, renamed, Purpose::Add)
 }
 
-/// The notes about a file, which must have the one stock below.
+/// The notes for a file, which must contain only the stock below.
 fn notes(file: impl AsRef<[u8]>) -> String {
     let shown = String::from_utf8_lossy(file.as_ref());
     let import = import_stocks(file.as_ref(), &[]).unwrap_or_else(|error| panic!("{shown:?}: {error}"));
@@ -103,7 +103,7 @@ fn a_column_that_looks_like_a_maximum_can_be_ignored() {
     let none = ("max_quantity".to_owned(), String::new());
     let import = import_stocks(file, std::slice::from_ref(&none)).unwrap();
     assert_eq!(import.notes, ["ignored columns: \"Max Order Qty\""]);
-    assert_fails(import_stocks(file, &[none.clone(), none]), "--column names several columns for max_quantity");
+    assert_fails(import_stocks(file, &[none.clone(), none]), "--column specifies multiple columns for max_quantity");
 }
 
 #[test]

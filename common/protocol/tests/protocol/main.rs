@@ -1,4 +1,4 @@
-//! Tests of the trade rule and of the formats of records, errors and configuration files.
+//! Tests for the trade rule and the record, error and configuration formats.
 
 mod bodies;
 mod delay_budget;

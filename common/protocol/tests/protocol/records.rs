@@ -177,7 +177,7 @@ fn errors_in_the_configuration_name_the_line_the_setting_and_the_value() {
         ("[frontend]\ntrade_deadline_ms = 0", "frontend.trade_deadline_ms: expected 100 to 600000, got 0"),
         ("[frontend]\nidle_timeout_ms = 0", "frontend.idle_timeout_ms: expected 1000 to 86400000, got 0"),
         ("[raft]\nsnapshot_every_entries = 0", "raft.snapshot_every_entries: expected at least 1, got 0"),
-        (REPLICA, "replica.id: two replicas have the id 1"),
+        (REPLICA, "replica.id: duplicate id 1"),
         (
             "[catalog]\nservice = \"127.0.0.1:2\"",
             "catalog.service and peers of replica 1 have the same address 127.0.0.1:2",

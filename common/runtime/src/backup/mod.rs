@@ -220,7 +220,7 @@ impl<F: Files> Archive<F> {
             // `limit` is the number of bytes that the manifest declares, but that were not read.
             && file.limit() > 0
         {
-            let message = format!("a file became {} bytes shorter while it was read", file.limit());
+            let message = format!("a file shrank by {} bytes while being read", file.limit());
             return Err(io::Error::new(io::ErrorKind::UnexpectedEof, message));
         }
         match self.remaining.pop_front() {
@@ -282,11 +282,11 @@ pub fn read_archive<S: Sink>(input: impl Read, sink: &mut S) -> Result<Verified,
     let mut trailer = [0; blake3::OUT_LEN];
     input.read_all(&mut trailer, "the final checksum")?;
     if trailer != *expected.as_bytes() {
-        return Err(ArchiveError::Corrupt("the final checksum is wrong".into()));
+        return Err(ArchiveError::Corrupt("final checksum mismatch".into()));
     }
     // Try to read one more byte, to check that the input ends here.
     if input.read_some(&mut [0])? > 0 {
-        return Err(ArchiveError::Corrupt("there are more bytes after the final checksum".into()));
+        return Err(ArchiveError::Corrupt("trailing bytes after the final checksum".into()));
     }
     Ok(Verified { manifest, bytes: input.bytes, checksum: expected.to_hex().to_string() })
 }
@@ -324,7 +324,7 @@ fn read_header(input: &mut Input<impl Read>) -> Result<Manifest, ArchiveError> {
     }
     let header = [&MAGIC[..], &format.to_be_bytes(), &length.to_be_bytes(), &text].concat();
     if input.read_u32()? != crc32fast::hash(&header) {
-        return Err(ArchiveError::Corrupt("the checksum of the header is wrong".into()));
+        return Err(ArchiveError::Corrupt("header checksum mismatch".into()));
     }
     let corrupt = |error: &dyn std::error::Error| ArchiveError::Corrupt(format!("invalid manifest: {error}"));
     let manifest: Manifest = serde_json::from_slice(&text).map_err(|error| corrupt(&error))?;
@@ -359,7 +359,7 @@ fn read_file<S: Sink>(
     if hasher.finalize() == file.crc32 {
         Ok(())
     } else {
-        Err(ArchiveError::Corrupt(format!("the checksum of file '{}' is wrong", file.name)))
+        Err(ArchiveError::Corrupt(format!("checksum mismatch in file '{}'", file.name)))
     }
 }
 

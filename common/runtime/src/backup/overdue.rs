@@ -36,7 +36,7 @@ fn warning(directory: &Path, now: SystemTime) -> Option<String> {
     (age > AGE_MAX).then(|| {
         let directory = directory.display();
         let hours = age.as_secs() / 3_600;
-        format!("{directory} has had no backup for {hours} hours; see \"Daily backups\" in docs/guides/backup.md")
+        format!("no backup for {hours} hours in {directory}; see \"Daily backups\" in docs/guides/backup.md")
     })
 }
 

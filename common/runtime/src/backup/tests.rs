@@ -4,7 +4,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// Files in memory, as a source and as a sink.
+/// In-memory files that act as a source and a sink.
 type Contents = BTreeMap<String, Vec<u8>>;
 
 impl Files for &Contents {
@@ -94,11 +94,11 @@ fn every_flipped_byte_is_detected() {
             let reasons: &[&str] = match position {
                 0..8 => &["not a bazaar backup"],
                 8..12 => &["is not supported"],
-                // The length of the manifest.
-                12..16 => &["the manifest is too large", "the file ends in the header", "the checksum of the header"],
-                _ if position < files_start => &["the checksum of the header"],
-                _ if position < files_end => &["the checksum of file"],
-                _ => &["the final checksum is wrong"],
+                // The manifest length.
+                12..16 => &["the manifest is too large", "the file ends in the header", "header checksum mismatch"],
+                _ if position < files_start => &["header checksum mismatch"],
+                _ if position < files_end => &["checksum mismatch in file"],
+                _ => &["final checksum mismatch"],
             };
             assert!(reasons.iter().any(|reason| error.contains(reason)), "byte {position} ^ {flip:02x}: {error}");
         }
@@ -119,7 +119,7 @@ fn bytes_after_the_end_are_rejected() {
     let mut archive = small();
     archive.push(0);
     let error = read_archive(&archive[..], &mut NullSink).unwrap_err().to_string();
-    assert!(error.contains("more bytes after the final checksum"), "{error}");
+    assert!(error.contains("trailing bytes after the final checksum"), "{error}");
 }
 
 #[test]
@@ -138,7 +138,7 @@ fn a_file_that_shrinks_while_it_is_read_is_an_error() {
     let manifest = manifest_of(&contents);
     contents.insert("a".into(), b"lo".to_vec());
     let error = Archive::new(&manifest, &contents).unwrap().read_to_end(&mut Vec::new()).unwrap_err();
-    assert!(error.to_string().contains("2 bytes shorter"), "{error}");
+    assert!(error.to_string().contains("shrank by 2 bytes"), "{error}");
 }
 
 #[test]

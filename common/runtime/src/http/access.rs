@@ -25,7 +25,7 @@ pub(super) fn confine_monitor(request: &Request) -> Result<(), ApiError> {
     let is_monitor = request.extensions().get::<Peer>() == Some(&Peer(Identity::Monitor));
     let reads_metrics = matches!(*request.method(), Method::GET | Method::HEAD) && request.uri().path() == "/metrics";
     if is_monitor && !reads_metrics {
-        return Err(ApiError::new(ErrorKind::Forbidden, "the certificate of monitor permits only GET /metrics"));
+        return Err(ApiError::new(ErrorKind::Forbidden, "the monitor certificate permits only GET /metrics"));
     }
     Ok(())
 }
@@ -43,9 +43,9 @@ impl Tls {
         R::from(routes.into().route_layer(from_fn(move |request: Request, next: Next| async move {
             let message = match request.extensions().get::<Peer>() {
                 Some(Peer(identity)) if permits(*identity) => return next.run(request).await,
-                Some(Peer(identity)) => format!("the certificate of {identity} does not permit this request"),
+                Some(Peer(identity)) => format!("the {identity} certificate does not permit this request"),
                 // The request has no identity, because this listener does not request client certificates.
-                None => "only processes of this cluster can send this request".to_owned(),
+                None => "only processes in this cluster can send this request".to_owned(),
             };
             reject(ApiError::new(ErrorKind::Forbidden, message), &request)
         })))

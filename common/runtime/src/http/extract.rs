@@ -77,7 +77,7 @@ async fn read_body(mut body: Body, bytes_max: usize) -> Result<Bytes, ApiFailure
             if collected.len() - bytes_at_last_deadline < bytes_min {
                 let seconds = BODY_READ_TIMEOUT.as_secs();
                 let message =
-                    format!("request body arrives too slowly: less than {bytes_min} bytes in {seconds} seconds");
+                    format!("request body is arriving too slowly: less than {bytes_min} bytes in {seconds} seconds");
                 return Err(ApiFailure::new(ErrorKind::RequestTimeout, message));
             }
             bytes_at_last_deadline = collected.len();
@@ -188,7 +188,7 @@ pub fn named_cluster(headers: &HeaderMap) -> Result<Option<Arc<str>>, ApiFailure
     match (values.next().map(HeaderValue::to_str), values.next()) {
         (None, _) => Ok(None),
         (Some(Ok(cluster)), None) if is_cluster_id(cluster) => Ok(Some(cluster.into())),
-        _ => Err(ApiFailure::invalid("X-Cluster-Id: expected the value of this header in an earlier response, once")),
+        _ => Err(ApiFailure::invalid("X-Cluster-Id: expected a single value, copied from an earlier response")),
     }
 }
 

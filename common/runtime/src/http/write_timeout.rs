@@ -153,7 +153,7 @@ mod tests {
         let shutdown = CancellationToken::new();
         let mut limited = StallLimited::new(near, LONG, shutdown.clone());
         shutdown.cancel();
-        // With the original limit, the test would not end.
+        // With the original limit, the test would hang.
         let error = limited.write_all(&[0; 64]).await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
     }

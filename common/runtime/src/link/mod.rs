@@ -494,7 +494,7 @@ pub fn next_frame(buffer: &mut BytesMut, bytes_max: usize) -> io::Result<Option<
     let Some(length) = buffer.first_chunk() else { return Ok(None) };
     let length = u32::from_be_bytes(*length) as usize;
     if length > bytes_max {
-        return Err(io::Error::other(format!("a frame has {length} bytes, but at most {bytes_max} are allowed")));
+        return Err(io::Error::other(format!("a frame of {length} bytes exceeds the limit of {bytes_max}")));
     }
     if buffer.len() < LENGTH_BYTES + length {
         return Ok(None);

@@ -9,7 +9,7 @@ fn over<Out, In: DeserializeOwned + Send + 'static>(stream: DuplexStream) -> Lin
     Link::start(async { Some(stream) }, TEST_FRAME_BYTES_MAX, "test".into(), None, Cut::NEVER)
 }
 
-/// A message as it travels: its length, and then its frame.
+/// A message in wire format: a length prefix, then the frame.
 fn framed(message: &impl Serialize) -> Vec<u8> {
     let frame = codec::encode(&Frame::Message(message, Cause::default()));
     [&u32::try_from(frame.len()).unwrap().to_be_bytes()[..], &frame].concat()
@@ -58,7 +58,7 @@ async fn a_full_queue_of_outgoing_messages_arrives_in_order() {
     let (near, far) = duplex(4_096);
     let sender: Link<(usize, String), ()> = over(near);
     let mut receiver: Link<(), (usize, String)> = over(far);
-    // Together they are larger than the buffers of both sides. Nothing is written before this task waits.
+    // Together they exceed the buffers on both sides. Nothing is written until this task yields.
     let message = |number| (number, "x".repeat(2 * READ_BYTES / QUEUED_FRAMES_MAX));
     (0..QUEUED_FRAMES_MAX).for_each(|number| sender.send(&message(number), None));
     for number in 0..QUEUED_FRAMES_MAX {
@@ -89,9 +89,9 @@ fn a_frame_is_taken_only_if_it_is_complete_and_within_the_limit() {
     let mut buffer = BytesMut::from(&[&bytes[..], &bytes[..bytes.len() - 1]].concat()[..]);
     assert_eq!(next_frame(&mut buffer, length).unwrap().unwrap(), frame);
     assert_eq!(next_frame(&mut buffer, length).unwrap(), None);
-    // The length alone decides, so that a peer cannot make this side collect a frame that is too large.
+    // The length prefix alone is enough to reject it, so a peer cannot make this side buffer an oversized frame.
     let error = next_frame(&mut buffer, length - 1).unwrap_err().to_string();
-    assert_eq!(error, format!("a frame has {length} bytes, but at most {} are allowed", length - 1));
+    assert_eq!(error, format!("a frame of {length} bytes exceeds the limit of {}", length - 1));
 }
 
 #[tokio::test]

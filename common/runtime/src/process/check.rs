@@ -29,7 +29,7 @@ pub fn check(identity: Identity, config: &ClusterConfig, listeners: &[(&str, Add
         }
         lines += &listener_line(name, address);
     }
-    stdout().write_all(lines.as_bytes()).context("cannot write to standard output")
+    stdout().write_all(lines.as_bytes()).context("cannot write to stdout")
 }
 
 /// Formats the name and address of a listener in machine-readable form, such as `public 127.0.0.1:8080`.

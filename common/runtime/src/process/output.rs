@@ -54,7 +54,7 @@ fn note(error: io::Error) {
 
 /// Returns the first stdout write error, unless it was a broken pipe.
 pub fn failure() -> Option<anyhow::Error> {
-    FAILURE.get().map(|error| anyhow!("cannot write to standard output: {error}"))
+    FAILURE.get().map(|error| anyhow!("cannot write to stdout: {error}"))
 }
 
 /// Prints the recorded stdout error and returns whether there was one.

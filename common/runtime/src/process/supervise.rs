@@ -37,11 +37,11 @@ mod tests {
     }
 }
 
-/// Ends the process if a panic unwinds past it.
+/// Terminates the process if a panic unwinds past it.
 ///
 /// A panic in a handler only fails its request, and our locks are not poisoned. Code that changes state on which the
-/// guarantees depend must therefore hold this guard, or other tasks would go on with a half-made change. Create it after
-/// taking the lock, so that it is dropped first.
+/// guarantees depend must therefore hold this guard, or other tasks would continue with a partial update. Create it
+/// after taking the lock, so that it is dropped first.
 #[derive(Debug)]
 pub struct AbortOnPanic;
 

@@ -80,9 +80,7 @@ pub(crate) fn check(request: &Request, hosts: &AllowedHosts, is_public: bool) ->
         return Err("web pages cannot use this listener; send the request without the Origin header");
     }
     if !is_same_origin(headers) {
-        return Err(
-            "the Origin header names another website; omit it, or send the request from a page of this frontend",
-        );
+        return Err("cross-site Origin header; omit it, or send the request from a page served by this frontend");
     }
     Ok(())
 }
@@ -168,7 +166,7 @@ mod tests {
         ] {
             let request = Request::post("/").header("host", host).header("origin", origin).body(().into()).unwrap();
             let reason = |is_public| check(&request, &AllowedHosts::Any, is_public).err()?.split(';').next();
-            assert_eq!(reason(true), (!is_own).then_some("the Origin header names another website"), "{host} {origin}");
+            assert_eq!(reason(true), (!is_own).then_some("cross-site Origin header"), "{host} {origin}");
             assert_eq!(reason(false), Some("web pages cannot use this listener"));
         }
     }

@@ -73,7 +73,7 @@ impl<C: PartialEq, T: Clone> Reloaded<C, T> {
             Ok(())
         });
         let text =
-            |error| format!("the {what} in {file} did not load, so the previous content stays in use: {error:#}");
+            |error| format!("the {what} in {file} failed to load, so the previous version remains in use: {error:#}");
         warnings::set(Topic::File, file, result.err().map(text));
     }
 }

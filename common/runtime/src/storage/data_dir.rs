@@ -188,7 +188,7 @@ fn check_marker(path: &Path, marker: &Path, kind: &str, format: u32) -> Result<(
         Some((true, Ok(number))) => {
             let version = if number > format { "a newer version" } else { "an older version" };
             bail!(
-                "{shown} has data of {version} ({found}, expected format {format}); run that version or choose \
+                "{shown} contains data from {version} ({found}, expected format {format}); run that version or choose \
                  another directory"
             )
         }
@@ -303,7 +303,7 @@ mod tests {
     #[test]
     fn a_marker_that_cannot_be_read_is_not_a_missing_one() {
         let directory = tempfile::tempdir().unwrap();
-        // A link to itself, because root can read every file.
+        // A symlink loop, because root can read any file.
         symlink("BAZAAR", directory.path().join("BAZAAR")).unwrap();
         let error = DataDir::open_stopped(directory.path(), "catalog", 1).unwrap_err().to_string();
         assert!(error.contains("cannot read"), "{error}");

@@ -178,7 +178,7 @@ mod tests {
             assert_eq!(at(margin).room(stored, Reserve::Allocated), Room::Enough);
             assert!(at(2 * margin).warning(stored).is_some() && at(size).warning(stored).is_none());
             assert_eq!(at(margin - 1).room(stored, Reserve::Allocated), Room::Reserve);
-            // Giving the reserve up frees it, but does not end the shortage.
+            // Releasing the reserve frees its space but does not end the shortage.
             assert_eq!(at(margin - 1 + reserve).room(stored, Reserve::Missing), Room::Reserve);
             assert_eq!(at(reserve / 4).room(stored, Reserve::Missing), Room::Exhausted);
             assert_eq!(at(margin + 2 * reserve).room(stored, Reserve::Missing), Room::Enough);

@@ -182,7 +182,7 @@ mod tests {
 
     use super::*;
 
-    /// Each write waits for its result from the test.
+    /// Each write blocks until the test supplies its result.
     struct Output {
         results: mpsc::Receiver<io::Result<usize>>,
         written: mpsc::Sender<Vec<u8>>,

@@ -1,4 +1,4 @@
-//! Tests of tokens.
+//! Token tests.
 
 use std::fs;
 

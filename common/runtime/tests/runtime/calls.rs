@@ -1,4 +1,4 @@
-//! Rare calls and the handshakes of links, against servers that are absent, late, wrong or broken.
+//! Infrequent calls and link handshakes against missing, slow, wrong or broken servers.
 
 use std::{future::Future, time::Duration};
 
@@ -48,7 +48,7 @@ impl Server {
         in_time(self.listener.accept()).await.unwrap().0
     }
 
-    /// Answers a call on a new connection.
+    /// Responds to a call on a new connection.
     async fn call_answered(&self, answer: &[u8]) -> (Result<u64, CallError>, TcpStream) {
         join!(self.call(), async {
             let mut stream = self.accept().await;
@@ -81,7 +81,7 @@ fn answer(status: u16, headers: &str, body: &[u8]) -> Vec<u8> {
     [head.as_bytes(), body].concat()
 }
 
-/// The name may lead to another process by the next call.
+/// The name may resolve to another process by the next call.
 #[tokio::test]
 async fn every_call_opens_a_new_connection() {
     let server = Server::start().await;
@@ -93,10 +93,10 @@ async fn every_call_opens_a_new_connection() {
 
 #[tokio::test]
 async fn without_a_listener_a_call_is_refused() {
-    // The socket does not listen, but keeps other tests from getting its port.
+    // The socket does not listen; it reserves the port so that other tests cannot take it.
     let socket = TcpSocket::new_v4().unwrap();
     socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
-    // macOS does not answer on a port that is only bound, but refuses on a connected one.
+    // macOS ignores connections to a port that is only bound, but refuses them on a connected one.
     let peer = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let socket = socket.connect(peer.local_addr().unwrap()).await.unwrap();
     let caller = Caller::new();
@@ -153,7 +153,7 @@ async fn a_dialer_leaves_every_wrong_process_and_finds_the_right_one_at_the_same
         [replica(2, "ours").await, replica(2, "theirs").await, replica(1, "theirs").await, replica(1, "ours").await];
     let server = Server::start().await;
     let address = server.listener.local_addr().unwrap().to_string();
-    // Each connection leads to the next process, and must have been closed before.
+    // Each connection reaches the next process, and the previous one must be closed first.
     tokio::spawn(async move {
         for target in targets {
             let mut target = TcpStream::connect(target).await.unwrap();

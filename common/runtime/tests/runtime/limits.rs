@@ -1,4 +1,4 @@
-//! Tests of the limits for clients. The time limits are short, but the tests do not depend on their exact duration.
+//! Client limit tests. The timeouts are short, but the tests do not depend on their exact duration.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -16,11 +16,11 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const SHORT: Duration = Duration::from_millis(200);
-/// More than the buffers of two sockets.
+/// Larger than both socket buffers combined.
 const LARGE_BYTES: usize = 64 * 1024 * 1024;
 const BODY_BYTES_MAX: usize = 1_024;
 
-/// Stops the listener when it is dropped.
+/// Stops the listener on drop.
 struct Listening {
     address: SocketAddr,
     _stop: DropGuard,
@@ -306,7 +306,7 @@ async fn an_address_whose_connections_are_all_busy_is_rejected_and_others_are_se
     for _ in 0..7 {
         let head = b"POST /take HTTP/1.1\r\nhost: x\r\nexpect: 100-continue\r\ncontent-length: 1\r\n\r\n";
         let mut stream = connect_from(1, &listening, head).await;
-        // The response shows that the handler waits for the body.
+        // The response shows that the handler is waiting for the body.
         stream.read_exact(&mut [0; 8]).await.unwrap();
         busy.push(stream);
     }
@@ -343,7 +343,7 @@ async fn a_stopping_listener_refuses_new_connections_while_it_finishes_requests(
     let mut client = TcpStream::connect(address).await.unwrap();
     let head = b"POST /take HTTP/1.1\r\nhost: x\r\nexpect: 100-continue\r\ncontent-length: 1\r\n\r\n";
     client.write_all(head).await.unwrap();
-    // The response shows that the handler waits for the body.
+    // The response shows that the handler is waiting for the body.
     client.read_u8().await.unwrap();
 
     stop.cancel();

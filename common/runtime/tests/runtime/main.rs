@@ -1,4 +1,4 @@
-//! Tests of listeners, certificates and tokens.
+//! Listener, certificate and token tests.
 
 mod auth;
 mod calls;

@@ -1,4 +1,4 @@
-//! Tests of TLS: client certificates, the identity of processes, and reloaded files.
+//! TLS tests: client certificates, process identities and file reloading.
 
 use std::{fs, time::Duration};
 
@@ -40,7 +40,7 @@ impl Directory {
         self.dir.path().join(name).to_string_lossy().into_owned()
     }
 
-    /// Creates a certificate for these names. Returns the files of the certificate and the key.
+    /// Creates a certificate for these names. Returns the certificate and key files.
     fn sign(&self, file: &str, names: &[&str]) -> (String, String) {
         self.sign_until(3_000, file, names)
     }
@@ -76,7 +76,7 @@ impl Directory {
     }
 }
 
-/// The internal listener of a catalog, with a path for replicas only.
+/// A catalog's internal listener, with a replica-only path.
 struct Served {
     tls: Tls,
     address: String,
@@ -106,7 +106,7 @@ async fn get_path(connector: &Connector, served: &Served, path: &str) -> Result<
     Ok((answer.status().as_u16(), answer.text().await?))
 }
 
-/// Checks that a TLS handshake has failed because the certificate of the server is for other names.
+/// Checks that a TLS handshake failed because of a name mismatch in the server certificate.
 #[track_caller]
 fn assert_wrong_name<T>(result: Result<T, impl std::fmt::Debug>) {
     let error = format!("{:?}", result.err().expect("the certificate was accepted"));
@@ -134,7 +134,7 @@ async fn a_certificate_permits_only_the_requests_of_its_process() {
     let refused = publish(&frontend).await;
     assert!(matches!(refused, Err(CallError::Api(error)) if error.outcome == Some(CommitStatus::NotApplied)));
     for stranger in ["shop.example", "replica-01.bazaar.internal", "replica-1.bazaar.internal.shop.example"] {
-        // The handshake succeeds, because the CA has signed the certificate. Then the server hangs up.
+        // The handshake succeeds because the CA signed the certificate. Then the server hangs up.
         let error = CallError::from(get_path(&of(stranger), &served, "/look").await.unwrap_err());
         assert!(matches!(error, CallError::Broken(_)), "{stranger}: {error:?}");
     }
@@ -158,7 +158,7 @@ async fn clients_without_a_certificate_of_the_ca_are_rejected() {
         assert_eq!(format!("{error:?}"), format!("{of_http_client:?}"));
         errors.push(error);
     }
-    // The two CAs have the same name, so a foreign certificate looks like one with a wrong signature.
+    // Both CAs have the same name, so the other CA's certificate appears to have an invalid signature.
     let reasons =
         ["AlertReceived(CertificateRequired)", "AlertReceived(DecryptError)", "InvalidCertificate(BadSignature)"];
     let found: Vec<_> = errors.iter().map(|error| format!("{error:?}")).collect();
@@ -239,7 +239,7 @@ async fn a_public_listener_rejects_requests_that_need_a_certificate() {
     let caller = directory.connector(Some(directory.sign("replica-1", &["replica-1.bazaar.internal"]))).caller();
     let answer = caller.http().get(caller.url(address, "/publish")).timeout(TIMEOUT).send().await.unwrap();
     assert_eq!(answer.status(), 403);
-    assert!(answer.text().await.unwrap().contains("only processes of this cluster"));
+    assert!(answer.text().await.unwrap().contains("only processes in this cluster"));
 }
 
 #[tokio::test]
@@ -251,14 +251,14 @@ async fn valid_files_are_reloaded_and_open_connections_continue() {
     let caller = connector.caller();
     let look = async || caller.http().get(caller.url(&served.address, "/look")).send().await.unwrap().status();
     assert_eq!(look().await, 200);
-    // While only one of the two files is replaced, they do not match.
+    // The two files do not match until both are replaced.
     fs::write(directory.file("catalog.key"), KeyPair::generate().unwrap().serialize_pem()).unwrap();
     served.tls.reload();
     assert!(get_path(&connector, &served, "/look").await.is_ok(), "the previous certificate is in use");
     // The listener is also reached as `localhost`, but only the new certificate has that name.
     let url = caller.url(served.address.replace("127.0.0.1", "localhost"), "/look");
     let by_name = async || connector.caller().http().get(&url).send().await.map(|_| (200, String::new()));
-    // A matching pair, but of another process, is not loaded.
+    // A matching pair that belongs to another process is not loaded.
     let (certificate, key) = directory.sign("frontend", &["frontend.bazaar.internal", "127.0.0.1", "localhost"]);
     fs::copy(certificate, directory.file("catalog.pem")).unwrap();
     fs::copy(key, directory.file("catalog.key")).unwrap();

@@ -420,7 +420,7 @@ if (byId("part-state")) {
     event.preventDefault();
     if (!isSecureContext && !byId("token-over-http").checked) {
       byId("sign-in-error").textContent =
-        `${location.host} would get the token unencrypted; use https, or allow it above`;
+        `the token would be sent unencrypted to ${location.host}; use https, or allow it above`;
       return;
     }
     // The reload leaves nothing on the page that an earlier token could see.

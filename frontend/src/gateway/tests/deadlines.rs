@@ -51,7 +51,7 @@ fn the_outcome_stays_unknown_when_a_retry_certainly_fails() {
     assert_eq!((error.kind, error.outcome), (ErrorKind::OutcomeUnknown, Some(CommitStatus::Unknown)));
 }
 
-/// A leader that lacks space knows only the keys that it has applied, and a lost call may still be committed.
+/// A leader that is out of space knows only the keys that it has applied, and a lost call may still commit.
 #[test]
 fn a_refusal_for_full_disks_is_certain_only_if_no_earlier_call_may_have_been_executed() {
     for (earlier, outcome) in
@@ -130,7 +130,7 @@ fn take<T>(from: &mut Vec<T>, oldest: bool) -> Option<T> {
 }
 
 proptest! {
-    /// Random failures of replicas and the network.
+    /// Random replica and network failures.
     #[test]
     fn every_request_gets_one_answer_in_time_and_no_executed_trade_is_reported_as_not_applied(
         ops in proptest::collection::vec(op(), 1..120)

@@ -1,4 +1,4 @@
-//! Tests of the state machine, which simulate the replicas and the clock.
+//! State machine tests with simulated replicas and a simulated clock.
 
 mod deadlines;
 mod sending;
@@ -39,7 +39,7 @@ enum Answer {
     Reads(Vec<QueryResult>),
 }
 
-/// The state machine, its clock, and its output that the test has not handled yet.
+/// The state machine, its clock and any output that the test has not handled yet.
 struct Harness {
     machine: GatewayState,
     now: u64,
@@ -120,7 +120,7 @@ impl Harness {
         self.step(GatewayEvent::Leader(Err(ApiError::new(ErrorKind::NoQuorum, "0 of 3 replicas reachable"))));
     }
 
-    /// Responds to the oldest open call. All trades are accepted and numbered from 1.
+    /// Responds to the oldest in-flight call. All trades are accepted and numbered from 1.
     fn call_succeeds(&mut self) {
         let (call, _, request) = self.calls.remove(0);
         self.step(call_done(call, &request, Ok(())));
@@ -131,7 +131,7 @@ impl Harness {
         self.step(call_done(call, &request, Err(error)));
     }
 
-    /// The keys in an open call.
+    /// The keys in an in-flight call.
     fn keys(&self, call: usize) -> Vec<String> {
         self.calls[call].2.keys().map(ToString::to_string).collect()
     }
@@ -163,7 +163,7 @@ fn one_trade(key: &str) -> Work {
     Work::Trades(vec![trade(key)])
 }
 
-/// The end of a call. If it succeeds, it accepts all trades, with numbers from 1, and finds no orders.
+/// A call's completion. A successful call accepts all trades, numbered from 1, and finds no orders.
 fn call_done(call: CallId, request: &Work, result: Result<(), CallError>) -> GatewayEvent {
     match request {
         Work::Trades(items) => {

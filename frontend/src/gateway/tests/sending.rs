@@ -1,4 +1,4 @@
-//! Combining requests into calls, and retries.
+//! Request batching and retries.
 
 use super::*;
 
@@ -117,7 +117,7 @@ fn running_calls_to_a_lost_leader_are_sent_to_the_new_one_immediately() {
     assert_eq!((harness.calls[1].1, harness.keys(1)), (2, vec!["a".to_owned()]));
     let waits_for: Vec<bool> = harness.calls.iter().map(|(call, ..)| harness.machine.waits_for(*call)).collect();
     assert_eq!(waits_for, [false, true], "the call to the old leader was given up");
-    // The old leader's failure comes late and changes nothing.
+    // The old leader's failure arrives late and has no effect.
     harness.call_fails(CallError::Timeout);
     assert_eq!(harness.machine.leader(), Some(2));
     harness.call_succeeds();

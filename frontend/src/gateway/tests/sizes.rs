@@ -1,4 +1,4 @@
-//! More requests than one call or one step takes.
+//! More requests than fit in one call or step.
 
 use bazaar_protocol::{
     config::ClusterConfig,
@@ -16,7 +16,7 @@ use futures::future::join_all;
 use super::*;
 use crate::gateway::{Gateway, task::ARRIVALS_PER_STEP_MAX};
 
-/// The response to an item names the item, so that a response for the wrong request is noticed.
+/// Each response identifies its item, so a misrouted response is detected.
 fn answer_to(work: &Work) -> Answer {
     match work {
         Work::Trades(items) => {
@@ -45,8 +45,8 @@ fn joined(works: &[Work]) -> Work {
     all
 }
 
-/// Lets `works` wait for a leader. Then checks that the calls have `counts` of them each, in order, and that every
-/// request gets its own responses. All this must also hold if the first leader fails with its calls.
+/// Queues `works` until there is a leader. Then checks that the call sizes match `counts`, in order, and that every
+/// request gets its own responses. This must also hold if the first leader fails with calls in flight.
 fn check_calls(works: &[Work], counts: &[usize]) {
     for has_failover in [false, true] {
         let mut harness = Harness::new();
@@ -120,7 +120,7 @@ async fn every_request_is_answered_if_more_arrive_at_once_than_one_step_accepts(
     let text = "[[replica]]\nid = 1\nservice = \"127.0.0.1:9\"\npeers = \"127.0.0.1:0\"\nadmin = \"127.0.0.1:0\"\n";
     let mut config = ClusterConfig::parse(text).unwrap();
     config.frontend.trade_deadline_ms = 1;
-    // Nothing connects to the replica. So a request that has entered the queue fails at its deadline.
+    // Nothing connects to the replica, so a queued request fails at its deadline.
     let replicas = Replicas::new(&config, Connector::default(), None, None);
     let (gateway, _task) = Gateway::start(&config, replicas, Clock::start());
     let many = 2 * ARRIVALS_PER_STEP_MAX + 1;

@@ -1,4 +1,4 @@
-//! What the handle returns when the gateway's task ends.
+//! What the handle returns when the gateway task exits.
 
 use bazaar_protocol::config::ClusterConfig;
 use bazaar_runtime::{http::fair::Pool, link::replicas::Replicas, security::tls::Connector};

@@ -158,7 +158,7 @@ fn a_shorter_renewal_does_not_shorten_a_lease() {
     assert_eq!(cache.leased_until(at(500)), Some(at(LEASE_MS)));
 }
 
-/// A cache with a lease that is full with `size` stocks, and their names.
+/// A full cache of `size` stocks with a lease, and the stock names.
 fn full(size: usize) -> (Cache, Vec<StockName>) {
     let mut cache = Cache::new(size);
     renew(&mut cache, 0, LEASE_MS, 1);

@@ -1,4 +1,4 @@
-//! Fills the fake leader with as much data as a real shop has, without requests.
+//! Populates the fake leader directly with a realistic amount of data.
 
 use bazaar_shop::{
     AccountId, Cents, IdempotencyKey, KeyScope, Quantity, Side, Stock, StockName, Trade,
@@ -12,7 +12,7 @@ fn account(id: &str) -> Option<AccountId> {
     Some(AccountId::new(id).unwrap())
 }
 
-/// A name that sorts like its number.
+/// A name that sorts in numeric order.
 pub(crate) fn numbered_name(number: usize) -> StockName {
     StockName::new(&format!("S{number:06}")).unwrap()
 }
@@ -25,7 +25,7 @@ impl World {
         self.decide(&Trade { account: account(owner), ..trade });
     }
 
-    /// Adds the event of a new hold that has `stocks` different stocks.
+    /// Adds the event for a new hold on `stocks` distinct stocks.
     pub(crate) fn add_hold_event(&mut self, owner: &str, stocks: usize) {
         self.other_events.push(OtherEvent {
             progress: Progress { events: self.end().events + 1, ..self.end() },
@@ -43,8 +43,8 @@ impl World {
         });
     }
 
-    /// Adds `orders` orders of two stocks and two accounts, with other events among them. So the number of an order
-    /// differs from that of its event.
+    /// Adds `orders` orders across two stocks and two accounts, interleaved with other events so that order numbers
+    /// differ from event numbers.
     pub(crate) fn add_history(&mut self, orders: usize) {
         for number in 0..orders {
             let owner = if number % 4 == 0 { "bob" } else { "alice" };
@@ -55,7 +55,7 @@ impl World {
         }
     }
 
-    /// Adds an open hold that the token `token` has made.
+    /// Adds an open hold created by `token`.
     pub(crate) fn add_hold(&mut self, token: &str, owner: &str, lines: usize) {
         let id = self.holds.len() as u64 + 1;
         let line = |number| PricedLine {
@@ -84,7 +84,7 @@ impl World {
         self.stocks.extend((0..count).map(stock).map(|stock| (stock.name, stock)));
     }
 
-    /// Commits a log entry that gives a stock this value.
+    /// Commits a log entry that sets a stock to this value.
     pub(crate) fn change_stock(&mut self, stock: Stock) {
         self.log_index += 1;
         self.stocks.insert(stock.name, stock);

@@ -52,7 +52,7 @@ use serde_json::Value;
 use tokio::{net::TcpListener, sync::Notify, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
 
-// The reasons of errors that several tests expect.
+// Error reasons that several tests expect.
 pub(crate) const BAD_NAME: &str = "stock name must be 1 to 64 letters";
 pub(crate) const BAD_KEY: &str = "idempotency key must be 1 to 255 printable ASCII characters";
 pub(crate) const BAD_QUANTITY: &str = "quantity must be a whole number from 1 to 1000000000";
@@ -61,10 +61,10 @@ pub(crate) const NO_LEADER: &str = "no leader yet";
 pub(crate) const NO_PATH: &str = "path not found";
 pub(crate) const NO_TOKEN: &str = "missing token";
 pub(crate) const UNKNOWN_TOKEN: &str = "the token is invalid or has expired";
-pub(crate) const OTHER_WEBSITE: &str = "the Origin header names another website";
+pub(crate) const OTHER_WEBSITE: &str = "cross-site Origin header";
 pub(crate) const QUEUE_IS_FULL: &str = "too many requests are waiting for the leader";
 
-/// The time of all orders.
+/// The timestamp of every order.
 fn order_time() -> Timestamp {
     Timestamp::from_millis(1_772_357_400_123)
 }
@@ -78,9 +78,9 @@ pub(crate) struct World {
     /// The events that are not orders.
     other_events: Vec<OtherEvent>,
     holds: Vec<Basket>,
-    /// A hold gets one more line just before each request about it.
+    /// A hold gains a line just before each request for it.
     pub(crate) holds_grow: bool,
-    /// The positions of every account, in the order of their names.
+    /// The positions of every account, sorted by name.
     pub(crate) positions: Vec<(StockName, AccountPosition)>,
     /// The stocks that the leader remembers as changed, by log index.
     pub(crate) changes: BTreeMap<u64, Stock>,
@@ -92,7 +92,7 @@ pub(crate) struct World {
     pub(crate) log_index: u64,
     /// As in the leader's health.
     pub(crate) cluster_version: u8,
-    /// Duration of the leases; 0 grants none.
+    /// Lease duration; 0 grants none.
     pub(crate) lease_millis: u64,
     pub(crate) cacheable: bool,
     pub(crate) catalog_is_current: bool,
@@ -102,13 +102,13 @@ pub(crate) struct World {
     pub(crate) is_overloaded: bool,
     /// The keys of the trades in those calls.
     pub(crate) refused_keys: BTreeSet<String>,
-    /// The frontend's newest connection, and the public address that it has named.
+    /// The frontend's latest connection and the public address that it advertised.
     pub(crate) link: Option<(LinkSender<CatalogToFrontend>, SocketAddr)>,
-    /// The stocks to prefetch, in the last acknowledgement. The fake does not send them.
+    /// The stocks that the last acknowledgement asked to prefetch. The fake does not send them.
     pub(crate) ack: Option<Vec<StockName>>,
     /// The catalog keeps its connection, but ignores all messages.
     pub(crate) catalog_is_silent: bool,
-    /// The number of requests for a lease.
+    /// The number of lease requests.
     pub(crate) renewals: usize,
     pub(crate) has_left: bool,
     replicas: Vec<ServiceAddress>,
@@ -153,7 +153,7 @@ pub(crate) struct Bazaar {
     config: Arc<ClusterConfig>,
 }
 
-/// With the usual patience, a stall of the machine would send a lookup to the leader, past the catalog and the cache.
+/// With the default timeout, a machine stall would send a lookup to the leader, bypassing the catalog and cache.
 pub(crate) fn options() -> Options {
     Options { lookup_patience: 2 * WAIT_MAX, ..Options::default() }
 }
@@ -163,12 +163,12 @@ pub(crate) async fn bazaar() -> Bazaar {
     bazaar_with("").await
 }
 
-/// `settings` are lines for the section `[frontend]`.
+/// `settings` are lines for the `[frontend]` section.
 pub(crate) async fn bazaar_with(settings: &str) -> Bazaar {
     bazaar_of(options(), settings).await
 }
 
-/// The cache has a lease, unless it is off.
+/// The cache has a lease, unless it is disabled.
 pub(crate) async fn bazaar_of(options: Options, settings: &str) -> Bazaar {
     let bazaar = start_of(options, settings, 60_000).await;
     if !settings.contains("cache_size = 0") {
@@ -184,7 +184,7 @@ pub(crate) async fn start(settings: &str, lease_millis: u64) -> Bazaar {
 }
 
 async fn start_of(options: Options, settings: &str, lease_millis: u64) -> Bazaar {
-    // Under `cargo test`, all frontends and their clients share the limit of one process, which is often only 1,024.
+    // Under `cargo test`, all frontends and their clients share one per-process limit, often only 1,024.
     open_files::raise_limit(0).unwrap();
     let world = World {
         cluster_id: "bazaar-1".into(),
@@ -298,7 +298,7 @@ impl Answer {
     }
 
     /// Checks that this is an error with this status and kind, whose message contains `reason`. Many errors share a
-    /// kind, so only the message shows that the intended check has refused the request.
+    /// kind, so only the message shows that the intended check rejected the request.
     #[track_caller]
     pub(crate) fn assert_error(&self, status: u16, kind: &str, reason: &str) {
         let body: Value = serde_json::from_str(&self.text).unwrap_or_default();
@@ -348,22 +348,22 @@ impl Bazaar {
         tokio::time::timeout(WAIT_MAX, wait).await.unwrap_or_else(|_| panic!("no answer with status {status} in time"));
     }
 
-    /// Waits for a state of the fakes.
+    /// Waits for the fakes to reach a given state.
     pub(crate) async fn until(&self, what: &str, holds: impl Fn(&World) -> bool) {
         let poll = || async { holds(&self.shared.world()).then_some(()) };
         wait_until(format!("the fakes have seen {what}"), poll).await.unwrap();
     }
 
-    /// Removes the leader, and waits until the frontend has noticed. Before that, a trade could be on its way to the old
-    /// leader at its deadline, and would get 504 instead of 503.
+    /// Removes the leader and waits for the frontend to notice. Until then, a trade could be in flight to the old
+    /// leader at its deadline and would get 504 instead of 503.
     pub(crate) async fn lose_leader(&self) {
         self.shared.world().leader = None;
         let is_gone = || async { (self.get("/leader").await.status == 503).then_some(()) };
         wait_until("the frontend has no leader", is_gone).await.unwrap();
     }
 
-    /// Starts a second frontend for the same fakes, whose trades reach their deadline soon. Use it only for trades that
-    /// cannot succeed, because a busy machine makes any trade miss this deadline.
+    /// Starts a second frontend on the same fakes, with a short trade deadline. Use it only for trades that cannot
+    /// succeed, because any trade can miss this deadline on a busy machine.
     pub(crate) async fn impatient_frontend(&self) -> Self {
         let mut config = ClusterConfig::clone(&self.config);
         config.frontend.trade_deadline_ms = 300;
@@ -377,13 +377,13 @@ impl Bazaar {
         tokio::time::timeout(WAIT_MAX, wait).await.expect("the frontend is not ready in time");
     }
 
-    /// Simulates a restore from a backup with the first `orders` orders. The frontend ends, and is started again.
+    /// Simulates a restore from a backup with the first `orders` orders. The frontend exits and is restarted.
     pub(crate) async fn restore(self, orders: usize) -> Self {
         self.shared.world().restore(orders);
         self.restart().await
     }
 
-    /// Waits until the frontend has noticed a restore, and starts the next one.
+    /// Waits for the frontend to detect a restore, then starts a new one.
     pub(crate) async fn restart(self) -> Self {
         let ended = tokio::time::timeout(WAIT_MAX, self.frontend).await.expect("the frontend does not end").unwrap();
         assert!(ended.unwrap_err().is::<Replaced>());
@@ -393,7 +393,7 @@ impl Bazaar {
     }
 
     pub(crate) async fn stop(self) -> Arc<Shared> {
-        // The frontend would wait a second for the idle connections of this client.
+        // The frontend would wait a second for this client's idle connections.
         drop(self.client);
         self.shutdown.cancel();
         tokio::time::timeout(WAIT_MAX, self.frontend).await.expect("the frontend does not stop").unwrap().unwrap();

@@ -8,7 +8,7 @@ use bazaar_shop::{Order, feed::Event, feed::Progress, limits::BASKET_LINES_MAX};
 
 use super::World;
 
-/// A page of events ends after this many were searched, even if none of them has passed the filter.
+/// A page ends after scanning this many events, even if none matched the filter.
 const SEARCHED_EVENTS_MAX: usize = 1_100;
 
 fn read_order(order: &Order) -> ReadOrder {
@@ -76,17 +76,17 @@ impl World {
         let Page { mut items, more, log_index } =
             Page::new(found.into_iter().map(read_order), query.limit, self.log_index);
         let next = items.last().map(|order| order.number).filter(|_| more);
-        // Like the leader, this searches a limited number of orders by one filter, so a second one shortens the page.
+        // Like the leader, this scans a bounded number of orders by one filter, so a second filter shortens the page.
         items.retain(|order| query.account.matches(order.account.as_ref()));
         FoundOrders { next, orders: items, log_index }
     }
 
-    /// How many events and orders there are.
+    /// The event and order counts.
     pub(crate) fn end(&self) -> Progress {
         Progress { events: (self.orders.len() + self.other_events.len()) as u64, orders: self.orders.len() as u64 }
     }
 
-    /// The event with this number, from 1.
+    /// The event with this 1-based number.
     pub(crate) fn event(&self, number: u64) -> Event {
         match self.other_events.binary_search_by_key(&number, |other| other.progress.events) {
             Ok(position) => Event::Other(Box::new(self.other_events[position].clone())),

@@ -115,8 +115,8 @@ impl World {
         Decision::Ordered { number, stock_version, price: self.stocks[&trade.name].price, time: order_time() }
     }
 
-    /// Responds to a request about one of the holds with that hold, unchanged. Any other operation gets `KeyReused`,
-    /// which is a possible decision for all of them. A key that has a stored outcome always gets that.
+    /// Responds to a request for a known hold with that hold, unchanged. Any other operation gets `KeyReused`, which is
+    /// a valid decision for all of them. A key with a stored outcome always returns that outcome.
     fn decide_other(&mut self, operation: &Operation) -> Decision {
         if let Some(stored) = self.outcomes.get(operation.key()) {
             return Decision::Replayed(stored.outcome);

@@ -100,7 +100,7 @@ fn corruption_of(data: &Path, log: &Result<SalvagedLog>) -> Option<String> {
     match log {
         Err(_) if !data.join(LOG_DIRECTORY).exists() => Some("it has no Raft log".into()),
         Err(error) | Ok(SalvagedLog { error: Some(error), .. }) => Some(format!("{error:#}")),
-        Ok(log) if log.owner.is_none() => Some("its Raft log has lost its content".into()),
+        Ok(log) if log.owner.is_none() => Some("its Raft log was wiped".into()),
         // An intact log can be a stale copy. The replica may have learned that from the leader.
         Ok(_) => match recorded_fault(data, Part::Log) {
             Ok(fault) => fault.map(|fault| fault.message),
@@ -154,7 +154,7 @@ pub fn recover(directories: &[PathBuf], data: &Path, config: &ClusterConfig) -> 
         let corruption = sources.iter().filter_map(|source| source.corruption.clone());
         let reasons: String = corruption.chain(skipped).map(|reason| reason + "; ").collect();
         bail!(
-            "nothing to recover: found neither an intact state nor the beginning of the log; {reasons}add the \
+            "nothing to recover: found neither an intact state nor the start of the log; {reasons}add the \
              directory of another replica, or restore a backup"
         );
     }
@@ -203,7 +203,7 @@ fn unnamed_subdirectories(named: &[PathBuf]) -> Vec<String> {
     let unnamed =
         named.iter().flat_map(|data| copy_directories(data)).filter(|path| path.exists() && !named.contains(path));
     unnamed
-        .map(|path| format!("{} holds earlier files of this replica; include it to use them", path.display()))
+        .map(|path| format!("{} holds earlier files from this replica; include it to use them", path.display()))
         .collect()
 }
 

@@ -1,4 +1,4 @@
-//! Tests of recovering a cluster from data directories that the tests write.
+//! Tests cluster recovery from synthetic data directories.
 
 use std::{collections::BTreeMap, os::unix::fs::MetadataExt as _, time::SystemTime};
 
@@ -20,12 +20,12 @@ use crate::{
     },
 };
 
-/// A log whose entries follow each other.
+/// A log of consecutive entries.
 #[derive(Clone)]
 struct Log(Vec<Entry>);
 
 impl Log {
-    /// Entry 0 makes the replicas 1 to 3 voters, and entry 1 lists a stock.
+    /// Entry 0 makes replicas 1 to 3 voters, and entry 1 lists a stock.
     fn new() -> Self {
         let change = ListingChange::list(Cents::new(100).unwrap(), 1_000);
         let listing = Listing { key: "list".parse().unwrap(), name: "A".parse().unwrap(), change, reference: None };
@@ -124,7 +124,7 @@ impl Disks {
     }
 }
 
-/// Content, number of hard links and time of the last change of each file.
+/// Each file's contents, hard link count and modification time.
 fn files(directory: &Path) -> BTreeMap<PathBuf, (Vec<u8>, u64, SystemTime)> {
     let mut all = BTreeMap::new();
     for path in fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()) {
@@ -277,10 +277,10 @@ fn no_corruption_in_one_file_spoils_a_recovery_that_has_an_intact_directory() {
     // The corrupt replica has the newer state, so that it is tried first.
     let corrupt = disks.purged(1, &log, 6);
     let intact = disks.purged(2, &log, 3);
-    // Opening the log again moves its entries from the write-ahead log to tables.
+    // Reopening the log moves its entries from the write-ahead log to SST files.
     drop(LogStore::open(&corrupt.join(LOG_DIRECTORY), |_| {}).unwrap());
     fs::remove_dir_all(corrupt.join("snapshots")).unwrap();
-    // Creating databases takes most of the time. So the expected rows are computed once, and the new cluster has one replica.
+    // Creating databases dominates the run time, so compute the expected rows once and recover to a single replica.
     disks.recovers(&[&intact], &log);
     let new_rows =
         || without_position(&ReplicatedState::open(&disks.path("new/replica-1")).unwrap().flush_db().unwrap());

@@ -1,4 +1,4 @@
-//! Late replies and narrow links.
+//! Late replies and low-bandwidth links.
 
 use openraft::EntryPayload;
 use tokio::task::JoinHandle;
@@ -6,7 +6,7 @@ use tokio::task::JoinHandle;
 use super::*;
 use crate::network::Peers;
 
-/// Relays each connection with about 400 KB per second towards the server.
+/// Proxies each connection, throttled to about 400 KB/s towards the server.
 async fn narrow_link(server: &TestServer) -> Member {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let target = server.address;

@@ -1,4 +1,4 @@
-//! What exceeds a limit of the links between replicas follows later, or is refused.
+//! Data that exceeds a peer link limit is deferred or rejected.
 
 use super::*;
 use crate::network::{

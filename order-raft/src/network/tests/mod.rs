@@ -115,7 +115,7 @@ async fn a_new_leader_learns_what_the_follower_has_promised_to_the_old_one() {
 async fn closed_port() -> ((TcpStream, TcpListener), Member) {
     let socket = TcpSocket::new_v4().unwrap();
     socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
-    // macOS does not answer on a port that is only bound, but refuses on a connected one.
+    // macOS ignores connections to a port that is only bound, but refuses them on a connected one.
     let peer = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let socket = socket.connect(peer.local_addr().unwrap()).await.unwrap();
     let member = Member { peers: socket.local_addr().unwrap().to_string(), ..Member::default() };
@@ -131,7 +131,7 @@ async fn a_failed_call_returns_the_reason() {
     assert!(error.to_string().contains("the replica is stopping"), "{error}");
 }
 
-/// An append that only tells the follower the commit index.
+/// An append that carries only the commit index.
 fn commit(index: u64) -> AppendEntriesRequest<TypeConfig> {
     let last = Some(log_id(1, index));
     AppendEntriesRequest { entries: Vec::new(), prev_log_id: last, leader_commit: last, ..append(index) }
@@ -159,7 +159,7 @@ async fn a_commit_index_waits_for_the_next_entries_but_not_forever() {
     let answers = client.stream_append(burst.chain(stream::pending()), option()).await.unwrap();
     let answers: Vec<_> = answers.take(4).map(|answer| answer.unwrap().unwrap().unwrap().index).collect().await;
     assert_eq!(answers, [0, 1, 2, 2]);
-    // The first append is sent at once, and the last one after a pause. Both have no entries.
+    // The first append is sent immediately, and the last one after a delay. Both are empty.
     assert_eq!(peer.wait_for_started(4).await, [0, 1, 2, 0]);
 }
 
@@ -172,7 +172,7 @@ async fn raft_continues_without_answers_to_dropped_appends() {
     let directory = tempfile::TempDir::new().unwrap();
     let log = LogStore::open(&directory.path().join("raft"), |fault| panic!("{fault}")).unwrap();
     let state = StateMachine::new(ReplicatedState::open(directory.path()).unwrap());
-    // Without heartbeats, which have no entries either, the leader's lease must outlast the test.
+    // Heartbeats are off because they are empty appends too, so the leader's lease must outlast the test.
     let config = openraft::Config {
         enable_heartbeat: false,
         election_timeout_min: 600_000,
@@ -184,7 +184,7 @@ async fn raft_continues_without_answers_to_dropped_appends() {
     leader.trigger().elect(false).await.unwrap();
     leader.wait(Some(WAIT_MAX)).leader_with_quorum_acked(None, "the follower votes for it").await.unwrap();
     let nothing = LogCommand::encode(&Command::new(Vec::<bazaar_shop::Operation>::new()));
-    // Each write causes an append without entries, which is dropped only if the next write follows within milliseconds.
+    // Each write triggers an empty append, which is dropped only if the next write follows within milliseconds.
     // So a busy machine needs more writes.
     let without_entries = || peer.started.borrow().iter().filter(|first| **first == 0).count();
     let writing = async {
@@ -381,7 +381,7 @@ async fn offer(server: &TestServer) -> Link<ToPeer, PeerStatus> {
     connection
 }
 
-/// The same, while the directory of an earlier snapshot may still exist.
+/// As above, but an earlier snapshot's directory may still exist.
 async fn offer_more(server: &TestServer) -> Link<ToPeer, PeerStatus> {
     let connection = snapshot_connection(server).await;
     let files = vec![SnapshotFile { name: "file".into(), bytes: 4, crc32: crc32fast::hash(b"abcd") }];

@@ -44,13 +44,13 @@ pub(super) struct TestPeer {
     pub(super) started: watch::Sender<Vec<u64>>,
     /// Each response to an append takes one permit.
     pub(super) answers: Arc<Semaphore>,
-    /// Appends that start with this index are a conflict.
+    /// Appends that start at this index return a conflict.
     pub(super) conflict_at: Option<u64>,
     pub(super) installed: Arc<Mutex<Vec<(SnapshotMeta, ReceivedFiles)>>>,
 }
 
 impl TestPeer {
-    /// Acknowledges every append at once.
+    /// Acknowledges every append immediately.
     pub(super) fn answering() -> Self {
         let peer = Self::paused();
         peer.answers.add_permits(1_000_000);
@@ -112,7 +112,7 @@ impl RaftPeer for TestPeer {
     }
 }
 
-/// The reply of a follower that lacks the entry `previous`, because its log ends at index 0.
+/// The reply from a follower that is missing entry `previous` because its log ends at index 0.
 pub(super) fn conflict(previous: LogId) -> AppendResult<TypeConfig> {
     Err(AppendError::Conflict { log_id: previous, hint: Some(ConflictHint::new(vec![log_id(1, 0)])) })
 }
@@ -138,7 +138,7 @@ impl TestServer {
     }
 
     pub(super) async fn start_at(address: SocketAddr, peer: TestPeer) -> Self {
-        // Under `cargo test`, all tests share the limit of one process, which is often only 1,024.
+        // Under `cargo test`, all tests share one process's open file limit, often only 1,024.
         bazaar_runtime::process::open_files::raise_limit(0).unwrap();
         let listener = TcpListener::bind(address).await.unwrap();
         let address = listener.local_addr().unwrap();
@@ -175,7 +175,7 @@ impl TestServer {
         network(CLUSTER).new_client(SERVER_ID, &self.member()).await
     }
 
-    /// The number of snapshots that are being received.
+    /// The number of incoming snapshots in flight.
     pub(super) fn incoming_directories(&self) -> usize {
         fs::read_dir(self.incoming.path()).unwrap().count()
     }
@@ -191,7 +191,7 @@ pub(super) fn network_of(peers: &Arc<Peers>) -> PeerNetwork {
     PeerNetwork::new(Arc::clone(peers), Connector::default(), Arc::new(|_| Ok(())), Arc::new(|_, _| {}))
 }
 
-/// The network of replica 1.
+/// Replica 1's network.
 pub(super) fn network(cluster: &str) -> PeerNetwork {
     network_of(&peers(RaftId::initial(1), cluster))
 }

@@ -5,7 +5,7 @@ use crate::network::snapshot_receive::{IncomingRoot, IncomingSnapshot};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
-/// Otherwise the follower could acknowledge an append, and tell the next leader nothing of the lease that it backs.
+/// Otherwise the follower could acknowledge an append without reporting the lease it backs to the next leader.
 #[tokio::test]
 async fn a_promise_is_recorded_before_raft_sees_the_append() {
     let peer = TestPeer::paused();

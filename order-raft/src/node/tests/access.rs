@@ -1,4 +1,4 @@
-//! Which certificates and tokens open which routes.
+//! Route authorisation by certificate and token.
 
 use std::fs;
 
@@ -67,7 +67,7 @@ impl Guarded {
         (directory, config, tls, auth)
     }
 
-    /// The listeners of a replica that waits to join a cluster.
+    /// The listeners of a replica that is waiting to join a cluster.
     async fn joining() -> Self {
         let (directory, config, tls, auth) = Self::credentials();
         let listeners = Listeners { service: listen().await, peers: listen().await, admin: listen().await };
@@ -80,7 +80,7 @@ impl Guarded {
         Self { service, admin, tls: config, _directory: directory, _cluster: None }
     }
 
-    /// A second pair of listeners of a leader.
+    /// A second pair of listeners on a leader.
     async fn start() -> Self {
         let cluster = Cluster::start(0).await;
         cluster.release(u64::MAX);
@@ -109,7 +109,7 @@ impl Guarded {
         Tls::load(Some(&self.tls), process).unwrap().caller()
     }
 
-    /// Sends a request without a body. Returns the message if it is refused because of its sender.
+    /// Sends a request without a body. Returns the error message if the sender is denied access.
     async fn refusal(&self, client: &Caller, route: &str, token: Option<&str>) -> Option<String> {
         let (method, path) = route.split_once(' ').unwrap();
         let address = if path.starts_with("/admin") { self.admin } else { self.service };
@@ -128,7 +128,7 @@ async fn check_certificates(guarded: &Guarded, rules: &[(&[&str], &[Process])]) 
         let client = guarded.client(process);
         let why = if process == Monitor { "permits only GET /metrics" } else { "does not permit this request" };
         for &(routes, permitted) in rules {
-            let expected = (!permitted.contains(&process)).then(|| format!("the certificate of {process} {why}"));
+            let expected = (!permitted.contains(&process)).then(|| format!("the {process} certificate {why}"));
             for route in routes {
                 assert_eq!(guarded.refusal(&client, route, Some("admin")).await, expected, "{route} from {process}");
             }
@@ -158,7 +158,7 @@ async fn an_operator_changes_a_replica_only_with_the_token_of_an_admin() {
     check_tokens(&Guarded::start().await, CHANGES).await;
 }
 
-/// The first cluster that asks gets such a replica for good.
+/// Such a replica permanently joins the first cluster that asks.
 #[tokio::test]
 async fn a_new_replica_is_invited_only_by_a_replica_and_bootstrapped_only_by_an_operator_who_is_an_admin() {
     let guarded = Guarded::joining().await;
@@ -167,7 +167,7 @@ async fn a_new_replica_is_invited_only_by_a_replica_and_bootstrapped_only_by_an_
     check_tokens(&guarded, &["POST /admin/bootstrap"]).await;
 }
 
-/// A certificate proves only the process that opens the link, and Raft trusts the id in the greeting.
+/// A certificate authenticates only the process that opens the link, and Raft trusts the id in the greeting.
 #[tokio::test]
 async fn no_process_opens_a_link_in_the_name_of_another_replica() {
     let cluster = Cluster::start(0).await;

@@ -1,4 +1,4 @@
-//! When a leader turns requests away, and what it then says about their outcome.
+//! Admission control: when a leader rejects requests, and which outcome it reports.
 
 use std::{future::poll_fn, pin::pin, task::Poll};
 
@@ -74,7 +74,7 @@ async fn a_leader_that_transfers_leadership_gives_no_trade_read_lease_or_backup_
     assert_eq!(order_numbers(&in_time(node.submit(vec![buy(3)])).await.unwrap().decisions), [2]);
 }
 
-/// Replicas that are started from their old directories after a restore would sell the same units a second time.
+/// Replicas started from their old directories after a restore would sell the same units twice.
 #[tokio::test]
 async fn a_leader_does_not_serve_if_the_catalog_belongs_to_a_later_restore() {
     let cluster = Cluster::start(0).await;
@@ -87,7 +87,7 @@ async fn a_leader_does_not_serve_if_the_catalog_belongs_to_a_later_restore() {
         let refused = dialer.dial(ClientHello { wants_status: false }, Some(named)).await.map(drop).unwrap_err();
         assert!(refused.to_string().contains(&format!("belongs to cluster {CLUSTER}, not to {named}")), "{refused}");
         let admitted = node.admit().map(drop);
-        // The call is soon forgotten, so a stall of the machine needs another one.
+        // The call is only remembered briefly, so retry in case the machine stalls.
         if node.claims.expected().as_deref() == Some(named) {
             return admitted;
         }
@@ -95,7 +95,7 @@ async fn a_leader_does_not_serve_if_the_catalog_belongs_to_a_later_restore() {
     for earlier in ["bazaar-1", "restored-a"] {
         assert_eq!(in_time(admit_after_call(earlier)).await, Ok(()), "{earlier}");
     }
-    let text = format!("the replicas lack the data of the catalog's cluster restored-z; {LOST_CLUSTER_HINT}");
+    let text = format!("the replicas have no data for the catalog's cluster restored-z; {LOST_CLUSTER_HINT}");
     let refusal = ApiError::new(ErrorKind::NoLeader, text).with_outcome(CommitStatus::NotApplied);
     assert_eq!(in_time(admit_after_call("restored-z")).await, Err(refusal));
 }
@@ -124,7 +124,7 @@ async fn after_a_jump_of_its_clock_a_leader_takes_no_trade_without_a_new_reading
     let before = node.log.bounds();
     let arrived = Instant::now();
     let mut traded = pin!(node.submit(vec![buy(1)]));
-    // The node keeps forgetting these old readings, because they are not from members.
+    // The node keeps discarding these old readings because they are not from members.
     let with_old_readings = poll_fn(|context| {
         for replica in [1, 2] {
             node.clock.heard(replica, bazaar_shop::Timestamp::from_millis(0), arrived);

@@ -1,4 +1,4 @@
-//! Which replies of the catalog release entries. The test plays the catalog, over a real link.
+//! Which catalog replies release entries. The test acts as the catalog over a real link.
 
 use bazaar_protocol::{
     LogPosition,
@@ -20,7 +20,7 @@ struct FakeCatalog<'a> {
 }
 
 impl<'a> FakeCatalog<'a> {
-    /// Connects as a catalog whose copy is at the log index `position`.
+    /// Connects as a catalog whose copy is at log index `position`.
     async fn connect(cluster: &'a Cluster, incarnation: u64, position: u64) -> Result<Self, CallError> {
         let address = cluster.config.replica(LEADER).unwrap().service.to_string();
         let mut dialer =
@@ -64,9 +64,9 @@ impl<'a> FakeCatalog<'a> {
         }
     }
 
-    /// Appends an entry that the only follower does not store yet. Returns its announcement, if there is one.
+    /// Appends an entry that the only follower has not stored yet. Returns its announcement, if any.
     ///
-    /// This bypasses the proposer, which measures the commits. So announcing always seems worthwhile to the leader.
+    /// This bypasses the proposer, which times commits, so the leader always considers announcing worthwhile.
     async fn append(&mut self, operations: Vec<Operation>) -> Option<Announcement> {
         let node = &self.cluster.node;
         self.cluster.followers[0].answer(Answers::Heartbeats);
@@ -104,7 +104,7 @@ impl Cluster {
     }
 }
 
-/// Lets a second catalog try to connect, and checks that the leader refuses it.
+/// Checks that the leader rejects a connection from a second catalog.
 async fn start_second_catalog(cluster: &Cluster) {
     let Err(CallError::Api(refused)) = FakeCatalog::connect(cluster, 2, 0).await else { panic!("not refused") };
     assert_eq!(refused.kind, ErrorKind::Overloaded);
@@ -196,7 +196,7 @@ async fn a_confirmation_does_not_outlast_its_link() {
     assert_eq!(catalog.commit().await, start);
 }
 
-/// Over a new link, the leader guesses again, and may now expect other stocks. The catalog keeps the first guess.
+/// On a new link, the leader speculates again and may predict different stocks. The catalog keeps the first prediction.
 #[tokio::test]
 async fn a_confirmation_does_not_count_for_another_guess_about_its_entry() {
     let cluster = Cluster::start(1).await;
@@ -220,7 +220,7 @@ async fn a_confirmation_releases_nothing_while_a_second_catalog_is_running() {
     assert_eq!(cluster.node.gate.released(), start);
 }
 
-/// Raft applies the successor's entry before the publish task has heard that the term is over.
+/// Raft applies the successor's entry before the publish task learns that the term has ended.
 #[tokio::test]
 async fn a_confirmation_does_not_count_for_another_entry_at_its_index() {
     let cluster = Cluster::start(1).await;

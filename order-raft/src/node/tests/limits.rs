@@ -1,4 +1,4 @@
-//! Work that does not fit into one round of the leader continues in the next, or is refused.
+//! Work that does not fit into one leader round carries over to the next, or is rejected.
 
 use bazaar_protocol::query::BasketById;
 use bazaar_shop::{basket::BasketState, limits::BASKET_LINES_MAX, operation::NewBasket};
@@ -13,7 +13,7 @@ async fn a_full_queue_refuses_the_next_request_and_answers_all_others() {
     cluster.release(u64::MAX);
     let count = start::SUBMISSIONS_MAX as u64;
     let mut responses: Vec<_> = (1..=count).map(|key| Box::pin(cluster.node.submit(vec![buy(key)]))).collect();
-    // The proposer shares this thread, so it takes nothing from the queue meanwhile.
+    // The proposer shares this thread, so it cannot drain the queue meanwhile.
     for response in &mut responses {
         assert!(poll!(response).is_pending());
     }
@@ -37,7 +37,7 @@ async fn the_leader_sweeps_until_all_expired_holds_have_ended() {
         hold_seconds: Some(1),
     };
     let holds: Vec<Operation> = (1..=3).map(hold).map(Operation::Basket).collect();
-    // The time of this command is in 1970, so the holds have expired.
+    // This command's timestamp is in 1970, so the holds have expired.
     let made = cluster.write_command(&Command::new(holds)).await.log_index;
     wait_until("three sweeps are applied", || cluster.state.applied_index() == made + 3).await;
     let states = [1, 2, 3].map(|id| query(&cluster.state, BasketById(id)).0.unwrap().state);
@@ -55,7 +55,7 @@ async fn the_index_is_extended_step_by_step_without_further_entries() {
         reference: None,
         hold_seconds: None,
     };
-    // The entry of the listing may still cause one step, and this entry another. Only the third step proves more.
+    // The listing entry may still trigger one step, and this entry another. Only a third step is conclusive.
     let baskets = 2 * INDEX_STEP_ORDERS / BASKET_LINES_MAX + 1;
     cluster.write((0..baskets).map(basket).map(Operation::Basket).collect()).await;
     let indexed = || indexed_orders(&cluster.state);

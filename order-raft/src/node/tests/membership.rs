@@ -1,4 +1,4 @@
-//! Who may join the cluster, how a leader gives up its place, and when a member must stop.
+//! Who may join the cluster, how a leader steps down, and when a member must stop.
 
 use bazaar_protocol::{
     api::{BootstrapPlan, BootstrapStep, MemberChange},
@@ -77,7 +77,7 @@ async fn a_leader_is_not_removed_unless_another_voter_has_taken_over() {
         cluster.wait_for_catch_up(follower.id).await;
     }
     // A fake never takes over.
-    let text = "cannot remove replica 9: it leads, and the leadership transfer failed: replica 2 has not taken over \
+    let text = "cannot remove replica 9: it is the leader, and the leadership transfer failed: replica 2 has not taken over \
          yet, and the election is still in progress; check with: bazaar members list";
     cluster.refuses(MemberChange::Remove { id: LEADER }, busy(text)).await;
     assert_eq!(cluster.voters(), [1, 2, LEADER].map(RaftId::initial));
@@ -97,7 +97,7 @@ async fn trades_go_on_after_a_transfer_to_a_voter_that_is_silent_or_stores_nothi
     let failed = |text: &str| Err(ApiError::new(ErrorKind::TransferFailed, text));
 
     let transfer = in_time(node.transfer_to(silent.id, "a test")).await;
-    assert_eq!(transfer, failed(&format!("replica 1 at {} does not respond", silent.address)));
+    assert_eq!(transfer, failed(&format!("replica 1 at {} is not responding", silent.address)));
     let transfer = despite_late_answers(async || node.transfer_to(stuck.id, "a test").await).await;
     assert_eq!(transfer, failed("replica 2 did not receive the rest of the log in time"));
     assert_eq!(order_numbers(&in_time(node.submit(vec![buy(2)])).await.unwrap().decisions), [2]);
@@ -127,6 +127,6 @@ async fn a_replica_stops_only_when_its_orders_differ_from_those_of_a_majority() 
     assert_eq!(cluster.state.fault(), None, "two of four voters are no majority");
 
     diverge(&voters[0]).await;
-    let text = "its orders differ from those of the majority (replicas 1, 2, 3); it has 0 orders";
+    let text = "its orders differ from the majority's (replicas 1, 2, 3); it has 0 orders";
     assert_eq!(in_time(cluster.state.failed()).await, Fault::new(FaultKind::Diverged, text));
 }

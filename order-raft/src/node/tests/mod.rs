@@ -1,6 +1,6 @@
-//! Tests of a real leader in this process. Its followers are fakes that the test controls.
+//! Tests a real in-process leader against fake followers that the test controls.
 //!
-//! The leases last an hour here, so the leader is still waiting for those of earlier leaders when a test ends. An entry
+//! Leases last an hour here, so the leader is still waiting out earlier leaders' leases when a test ends. An entry
 //! is therefore released only when the test reports it as exposed, as the catalog would.
 
 mod access;
@@ -39,7 +39,7 @@ use crate::{
 
 /// The id of a restored cluster, which accepts a stock version only together with its id.
 pub(crate) const CLUSTER: &str = "restored-test";
-/// Higher than the ids of all followers, so that this replica starts the first election at once.
+/// Higher than every follower id, so that this replica starts the first election immediately.
 pub(crate) const LEADER: ReplicaId = 9;
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(60);
 const HOUR_MS: u64 = 3_600_000;
@@ -63,7 +63,7 @@ pub(crate) fn buy(key: impl ToString) -> Operation {
     trade(&key.to_string(), "A", Side::Buy, 1).into()
 }
 
-/// The numbers of the orders that `decisions` have created. Panics at any other decision.
+/// The order numbers that `decisions` created. Panics on any other decision.
 pub(crate) fn order_numbers(decisions: &[Decision]) -> Vec<u64> {
     let number = |decision: &Decision| match decision {
         Decision::Ordered { number, .. } => *number,
@@ -80,7 +80,7 @@ enum Answers {
     Nothing,
 }
 
-/// Stands in for the Raft of a follower. It votes for everybody and stores nothing.
+/// Fakes a follower's Raft. It grants every vote and stores nothing.
 #[derive(Clone)]
 struct FakeRaft(watch::Sender<Answers>);
 
@@ -156,13 +156,13 @@ async fn listen() -> TcpListener {
     TcpListener::bind("127.0.0.1:0").await.unwrap()
 }
 
-/// A leader with all its tasks and listeners, and the followers 1, 2 and so on.
+/// A leader with all its tasks and listeners, plus followers numbered from 1.
 pub(crate) struct Cluster {
     pub(crate) node: Arc<Node>,
     pub(crate) state: Arc<ReplicatedState>,
     pub(crate) config: Arc<ClusterConfig>,
     followers: Vec<Follower>,
-    /// How many tasks watch the gate while no response waits there.
+    /// The number of tasks watching the gate when no response is waiting.
     idle_watchers: usize,
     _stop: DropGuard,
     _tasks: JoinSet<()>,
@@ -170,9 +170,9 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// Returns once the leader has listed a million units of the stock A, and has released that entry.
+    /// Returns once the leader has listed a million units of stock A and released that entry.
     pub(crate) async fn start(followers: u64) -> Self {
-        // Under `cargo test`, all tests share the limit of one process, which is often only 1,024.
+        // Under `cargo test`, all tests share one process's open file limit, often only 1,024.
         bazaar_runtime::process::open_files::raise_limit(0).unwrap();
         let [service, peers, admin] = [listen().await, listen().await, listen().await];
         let section = |id, [service, peers, admin]: [SocketAddr; 3]| {
@@ -186,7 +186,7 @@ impl Cluster {
         }
         let mut config = ClusterConfig::parse(&text).unwrap();
         config.leases.ttl_ms = HOUR_MS;
-        // However slow the machine is, the leader stays the leader.
+        // The leader keeps its leadership however slow the machine is.
         config.raft.election_timeout_ms = HOUR_MS;
         config.raft.leader_silence_ms = HOUR_MS;
         let config = Arc::new(config);
@@ -223,7 +223,7 @@ impl Cluster {
         cluster
     }
 
-    /// What the follower with this index, from 0, tells the leader about itself.
+    /// The status that the follower at this zero-based index reports to the leader.
     pub(super) fn condition_of(&self, follower: usize) -> &Condition {
         &self.followers[follower].condition
     }
@@ -243,12 +243,12 @@ impl Cluster {
         Submitted { log_index: written.log_id.index, decisions: written.data.decisions }
     }
 
-    /// Writes `count` entries at once. The entry number N of these, counted from 1, has a buy with the key N.
+    /// Writes `count` entries concurrently. The Nth entry, counting from 1, has a buy with key N.
     pub(crate) async fn write_entries(&self, count: u64) -> Vec<Submitted> {
         join_all((1..=count).map(|key| self.write(vec![buy(key)]))).await
     }
 
-    /// Runs `response` until it waits at the gate. Panics if it completes instead.
+    /// Polls `response` until it blocks at the gate. Panics if it completes instead.
     async fn run_to_gate(&self, response: Pin<&mut impl Future<Output: Debug>>) {
         tokio::select! {
             biased;
@@ -257,7 +257,7 @@ impl Cluster {
         }
     }
 
-    /// Starts another follower, and adds it as a learner. Returns once the learner has the whole log.
+    /// Starts another follower and adds it as a learner. Returns once it has caught up.
     async fn add_learner(&self, id: RaftId) -> Follower {
         let learner = Follower::start(id, listen().await, &self.config, &self.empty);
         let member = Member { peers: learner.address.to_string(), ..Member::default() };
@@ -274,7 +274,7 @@ impl Cluster {
         wait_until("the follower has the whole log", has_caught_up).await;
     }
 
-    /// Fills the disks of these followers, and waits until the leader knows it.
+    /// Fills these followers' disks and waits until the leader notices.
     async fn fill_disks(&self, followers: &[&Follower]) {
         for follower in followers {
             *follower.condition.room.lock() = Room::Reserve;

@@ -1,4 +1,4 @@
-//! The leader needs a quorum for reads and writes, and refuses changes that would cost it that quorum.
+//! The leader needs a quorum for reads and writes, and rejects changes that would lose that quorum.
 
 use std::pin::pin;
 
@@ -23,7 +23,8 @@ pub(super) fn busy(text: impl Into<String>) -> ApiError {
 
 /// Retries `attempt` while it fails only because a follower responded late, as it may on a busy machine.
 pub(super) async fn despite_late_answers<T>(attempt: impl AsyncFn() -> Result<T, ApiError>) -> Result<T, ApiError> {
-    let is_late = |error: &ApiError| ["does not respond", "has not stored"].iter().any(|it| error.message.contains(it));
+    let is_late =
+        |error: &ApiError| ["is not responding", "has not stored"].iter().any(|it| error.message.contains(it));
     in_time(async {
         loop {
             match attempt().await {
@@ -44,7 +45,7 @@ impl Cluster {
         despite_late_answers(async || self.node.change_members(change.clone()).await.map(drop)).await
     }
 
-    /// Replica 1 joins with this admin address, and starts the next term. It is heard until the result is dropped.
+    /// Replica 1 joins with this admin address and starts the next term. It stays active until the result is dropped.
     async fn follow(&self, admin: &str) -> impl Sized + use<> {
         let node = &self.node;
         let next = Follower::start(RaftId::initial(1), listen().await, &self.config, &self.empty);
@@ -78,8 +79,8 @@ async fn a_voter_is_not_removed_while_another_one_is_silent() {
     let silent = &cluster.followers[0];
     silent.answer(Answers::Nothing);
     let refused = cluster.node.change_members(MemberChange::Remove { id: 2 }).await.map(drop);
-    let why = format!("replica 1 at {} does not respond", silent.address);
-    assert_eq!(refused, Err(conflict(format!("only 1 of 2 voters would work, which is not a majority; {why}"))));
+    let why = format!("replica 1 at {} is not responding", silent.address);
+    assert_eq!(refused, Err(conflict(format!("only 1 of 2 voters would be healthy, which is not a majority; {why}"))));
     assert_eq!(cluster.voters(), [1, 2, LEADER].map(RaftId::initial));
 
     cluster.change(MemberChange::Remove { id: 1 }).await.unwrap();
@@ -93,7 +94,7 @@ async fn a_voter_that_the_quorum_needs_is_neither_removed_nor_stopped() {
     cluster.fill_disks(&[&cluster.followers[0]]).await;
     let too_few = |voters| {
         conflict(format!(
-            "only 1 of {voters} voters would work, which is not a majority; the disk of replica 1 is full"
+            "only 1 of {voters} voters would be healthy, which is not a majority; replica 1's disk is full"
         ))
     };
     for id in [2, LEADER] {
@@ -108,7 +109,7 @@ async fn the_only_voter_stays_and_strangers_get_no_vote() {
     let cluster = Cluster::start(0).await;
     let only = conflict("replica 9 is the only voter; add another replica first");
     cluster.refuses(MemberChange::Remove { id: LEADER }, only).await;
-    let none = conflict("only 0 of 1 voters would work, which is not a majority");
+    let none = conflict("only 0 of 1 voters would be healthy, which is not a majority");
     cluster.refuses(MemberChange::CheckStop { id: LEADER }, none).await;
     cluster.refuses(MemberChange::Promote { id: 4 }, conflict("replica 4 is not a member; add it first")).await;
     let stranger = cluster.node.readmit(RejoinRequest::Confirm(4)).await.unwrap_err();
@@ -125,8 +126,8 @@ async fn a_learner_is_promoted_only_if_a_majority_works_or_it_brings_a_disk_with
     let full = cluster.add_learner(RaftId::initial(3)).await;
     let _with_room = cluster.add_learner(RaftId::initial(4)).await;
     cluster.fill_disks(&[&cluster.followers[0], &cluster.followers[1], &full]).await;
-    let reasons = [1, 2, 3].map(|id| format!("; the disk of replica {id} is full")).concat();
-    let too_few = conflict(format!("only 1 of 4 voters would work, which is not a majority{reasons}"));
+    let reasons = [1, 2, 3].map(|id| format!("; replica {id}'s disk is full")).concat();
+    let too_few = conflict(format!("only 1 of 4 voters would be healthy, which is not a majority{reasons}"));
     cluster.refuses(MemberChange::Promote { id: 3 }, too_few).await;
 
     cluster.change(MemberChange::Promote { id: 4 }).await.unwrap();
@@ -183,7 +184,7 @@ async fn a_read_waits_until_a_majority_has_answered_a_new_heartbeat() {
     assert_eq!(read.await, Ok(None));
 }
 
-/// The replica gives up its files after the reply, and a deposed leader may lack entries that are in them.
+/// The replica discards its files after the reply, and they may hold entries that a deposed leader is missing.
 #[tokio::test]
 async fn a_corrupt_replica_is_readmitted_only_after_a_majority_has_confirmed_the_leader() {
     let cluster = Cluster::start(4).await;
@@ -199,7 +200,7 @@ async fn a_corrupt_replica_is_readmitted_only_after_a_majority_has_confirmed_the
     assert_eq!(reply.await.unwrap().cluster_id, CLUSTER);
 }
 
-/// After a restore, the new cluster has the addresses of the old one. With its index, a backup could lack orders.
+/// A restored cluster reuses the old cluster's addresses. A backup that used its index could miss orders.
 #[tokio::test]
 async fn a_follower_takes_no_read_index_from_another_cluster() {
     let cluster = Cluster::start(0).await;
@@ -222,7 +223,7 @@ async fn a_follower_takes_no_read_index_from_another_cluster() {
     assert_eq!(node.catch_up().await, Err(ApiError::new(ErrorKind::NoLeader, text)));
 }
 
-/// Requests a backup that must be refused, and returns the kind and the message of the error.
+/// Requests a backup that must be rejected. Returns the error kind and message.
 async fn refused_backup(cluster: &Cluster) -> (ErrorKind, String) {
     let url = format!("http://{}/admin/backup", cluster.config.replica(LEADER).unwrap().admin);
     match Caller::new().get_json::<serde_json::Value>(&url, WAIT_MAX).await {
@@ -254,7 +255,7 @@ async fn a_leader_that_no_majority_confirms_gives_up_on_reads_and_backups() {
     let (read, backup) = tokio::join!(in_time(cluster.node.query(OrderByNumber(1))), refused_backup(&cluster));
     let text = format!("the read was not confirmed by a quorum within {READ_TIMEOUT:?}; try again");
     assert_eq!(read, Err(ApiError::new(ErrorKind::NoQuorum, text).with_leader(Some(LEADER))));
-    let text = "no quorum confirmed that this replica still leads; try again";
+    let text = "cannot confirm this replica's leadership with a quorum; try again";
     assert_eq!(backup, (ErrorKind::NoQuorum, text.into()));
 }
 
@@ -266,7 +267,7 @@ async fn writes_stop_only_when_full_disks_prevent_a_quorum() {
     let peers = [1, 2].map(|id| node.peers.get(RaftId::initial(id)));
     wait_until("both report", || peers.iter().all(|peer| peer.status().is_some())).await;
     let status = peers[0].status().unwrap();
-    // No other task runs during this loop, so nothing overwrites these rooms. `None` is a follower that is down.
+    // No other task runs during this loop, so nothing overwrites these disk reports. `None` means the follower is down.
     for (own, others, lacks_space, is_exhausted) in [
         (Enough, [Some(Enough), Some(Exhausted)], false, false),
         (Reserve, [Some(Enough), Some(Enough)], false, false),
@@ -309,13 +310,13 @@ async fn a_lease_ends_with_the_promises_of_a_majority_in_its_own_term() {
     assert!(acknowledged(loyal, term + 1).is_none(), "a promise counts in a later term");
 }
 
-/// Only such a majority is sure to include a replica that has backed the last lease of an earlier leader (rule R4).
+/// Only such a majority is guaranteed to include a replica that backed an earlier leader's last lease (rule R4).
 #[tokio::test]
 async fn only_a_majority_of_voters_from_before_its_term_shortens_the_wait_of_a_new_leader() {
     let cluster = Cluster::start(0).await;
     let node = &cluster.node;
     let term = node.status().term;
-    // The leader itself has promised nothing. No other task runs from here on, and no other voter has answered.
+    // The leader itself has promised nothing. No other task runs from here on, and no other voter has responded.
     let brief = bazaar_protocol::config::LeaseConfig { ttl_ms: 0, ..cluster.config.leases };
     *node.peers.promises.lock() = crate::network::Promises::new(brief, MonotonicTime::ZERO);
     let in_own_term = cluster.state.last_applied();

@@ -1,4 +1,4 @@
-//! Every response waits for the release of what it shows (lease rule R5).
+//! Every response waits until the entries it reflects are released (lease rule R5).
 
 use std::pin::pin;
 
@@ -40,11 +40,11 @@ impl Cluster {
         in_time(response).await
     }
 
-    /// Runs `response` until the entry `index` is applied and the proposer has heard of that. Panics if it completes.
+    /// Polls `response` until entry `index` is applied and the proposer is notified. Panics if it completes.
     async fn run_until_applied(&self, index: u64, response: Pin<&mut impl Future<Output: Debug>>) {
         let applied = async {
             wait_until("the entry is applied", || self.state.applied_index() == index).await;
-            // All tasks share this thread, so those that the entry has woken run before this round trip ends.
+            // All tasks share this thread, so those woken by the entry run before this round trip completes.
             self.node.read_index().await.unwrap();
         };
         tokio::select! {
@@ -99,7 +99,7 @@ async fn responses_without_disk_space_wait_for_the_release() {
         assert_eq!(response, Ok(Submitted { log_index, decisions: vec![decision] }));
     }
 
-    // The end of a hold gets an entry of its own, and the whole response waits for that entry.
+    // Ending a hold takes a separate entry, and the whole response waits for it.
     let index = cluster.state.applied_index() + 1;
     let mut response = pin!(cluster.node.submit(vec![buy("new"), cancel(), buy("first")]));
     cluster.run_until_applied(index, response.as_mut()).await;
@@ -111,7 +111,7 @@ async fn responses_without_disk_space_wait_for_the_release() {
     assert_eq!((log_index, cancelled.outcome()), (index, Some(Outcome::Basket { id: 1 })));
 }
 
-/// The end of the hold gets no entry here, so the proposer does not hold the response back.
+/// Ending the hold writes no entry here, so the proposer does not delay the response.
 #[tokio::test]
 async fn a_repetition_waits_for_the_release_if_the_end_of_a_hold_beside_it_finds_no_room() {
     let cluster = Cluster::start(2).await;
@@ -127,7 +127,7 @@ async fn a_repetition_waits_for_the_release_if_the_end_of_a_hold_beside_it_finds
     );
 }
 
-/// Some of the results show no entry, so only the first of the two waits in [`Node::read`] can hold them back.
+/// Some results reflect no entry, so only the first of the two waits in [`Node::read`] can delay them.
 #[tokio::test]
 async fn each_kind_of_read_waits_for_the_release_of_all_that_was_committed_before_it() {
     let cluster = Cluster::start(0).await;
@@ -138,7 +138,7 @@ async fn each_kind_of_read_waits_for_the_release_of_all_that_was_committed_befor
     }
 }
 
-/// The read index is released already, so only the second of the two waits in [`Node::read`] can hold the result back.
+/// The read index is already released, so only the second of the two waits in [`Node::read`] can delay the result.
 #[tokio::test]
 async fn a_read_waits_for_the_release_of_an_entry_that_overtakes_it() {
     let cluster = Cluster::start(0).await;
@@ -151,7 +151,7 @@ async fn a_read_waits_for_the_release_of_an_entry_that_overtakes_it() {
         (1..).zip([vec![order(1)], vec![order(2), absent()], vec![absent(), order(3)], vec![search.into()]])
     {
         let mut response = pin!(cluster.node.read(&reads));
-        // The read takes its read index now, and stands still until it is polled again.
+        // The read takes its read index now, then is suspended until the next poll.
         assert!(poll!(response.as_mut()).is_pending());
         cluster.node.raft.with_raft_state(|_| ()).await.unwrap();
         let index = cluster.write(vec![buy(number)]).await.log_index;

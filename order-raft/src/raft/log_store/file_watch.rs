@@ -56,10 +56,7 @@ impl FileWatch {
         db.save_memory()
             .map_err(|fault| fault.during(format_args!("cannot write the Raft log in {}", self.path.display())))?;
         if found.is_empty() {
-            tracing::warn!(
-                "the files *.log in {} hold orders, but were deleted; saved them again",
-                self.path.display()
-            );
+            tracing::warn!("the *.log files in {} held orders but were deleted; saved them again", self.path.display());
         }
         // Saving started a new write-ahead file, and only that one is needed now. If it has been deleted as well, the
         // next check finds no file and saves again.
@@ -104,7 +101,7 @@ mod tests {
             }
             watch.check().unwrap();
         }
-        // Closing the database could write what it has in memory, so read the files while it is open.
+        // Closing the database could flush buffered data, so read the files while it is open.
         assert_eq!(Database::open_read_only(&path).unwrap().entries(0, 9).count(), 4);
         fs::remove_file(path.join("CURRENT")).unwrap();
         assert_eq!(watch.check(), Err(corrupt(&path, "its files were deleted while it was in use").into()));

@@ -158,13 +158,13 @@ mod tests {
 
     const WAIT_MAX: Duration = Duration::from_secs(60);
 
-    /// A flusher whose syncs wait until the test sends their results.
+    /// A flusher whose syncs block until the test sends their results.
     struct TestFlusher {
         started: mpsc::Receiver<()>,
         results: mpsc::Sender<Result<(), Fault>>,
         fatal_calls: Arc<AtomicUsize>,
         syncs: Arc<AtomicUsize>,
-        /// Dropped last, because its thread ends only after `results` is dropped.
+        /// Dropped last, because its thread exits only after `results` is dropped.
         inner: Option<Flusher>,
     }
 
@@ -181,7 +181,7 @@ mod tests {
         let inner = Flusher::start(fatal, move |_| {
             count.fetch_add(1, Ordering::SeqCst);
             let _ = started_sender.send(());
-            // After the test has dropped the sender, syncs succeed, so that the thread can end.
+            // Once the test drops the sender, syncs succeed so that the thread can exit.
             results_receiver.recv().unwrap_or(Ok(()))
         });
         TestFlusher { started, results, fatal_calls, syncs, inner: Some(inner.unwrap()) }

@@ -63,8 +63,8 @@ mod tests {
     use super::*;
     use crate::raft::log_store::test_entries::{blank, log_id};
 
-    /// Returns the purged entry, the last entry and the term after a restart. The log has the entries 0 to 5 of term 2,
-    /// and knows that those up to 2 are committed.
+    /// Returns the purged entry, the last entry and the term after a restart. The log has entries 0 to 5 of term 2,
+    /// and its commit index is 2.
     fn after_meeting(last: LogId) -> io::Result<(Option<LogId>, Option<LogId>, u64)> {
         let directory = tempfile::tempdir().unwrap();
         let open = || LogStore::open(&directory.path().join("raft"), |fault| panic!("{fault}")).unwrap();

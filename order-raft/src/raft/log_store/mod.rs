@@ -388,7 +388,7 @@ fn find_bounds(db: &Database) -> io::Result<LogBounds> {
     if let Some(first) = first
         && first != start
     {
-        return Err(corrupt(db.path(), &format!("it begins with entry {first} instead of {start}")));
+        return Err(corrupt(db.path(), &format!("it starts at entry {first} instead of {start}")));
     }
     let last = db.last_entry(start)?.map(|entry| entry.log_id);
     Ok(LogBounds { first, last, purged })
@@ -403,7 +403,7 @@ fn check_complete(db: &Database) -> io::Result<SyncMark> {
         Some(mark) => mark.missing_from(&found),
         // A log that never had a mark is accepted as is. If the mark was deleted, nothing shows that the log is
         // complete.
-        None => db.meta_record(HAS_SYNC_MARK)?.map(|()| format!("the file '{SYNC_MARK_FILE}' beside it is missing")),
+        None => db.meta_record(HAS_SYNC_MARK)?.map(|()| format!("its '{SYNC_MARK_FILE}' file is missing")),
     };
     match missing {
         Some(what) => Err(corrupt(db.path(), &what)),

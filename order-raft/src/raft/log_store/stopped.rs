@@ -106,7 +106,7 @@ mod tests {
         Entry { log_id: log_id(2, index), payload }
     }
 
-    /// The data directory of a replica with the entries 0 to 9, of which 0 to 3 are purged.
+    /// A replica's data directory with entries 0 to 9, of which 0 to 3 are purged.
     fn replica() -> TempDir {
         let directory = TempDir::new().unwrap();
         drop(DataDir::open(directory.path(), DATA_KIND, DATA_FORMAT).unwrap());

@@ -1,4 +1,4 @@
-//! The audit finds each kind of wrong row.
+//! The audit detects each kind of inconsistent row.
 
 use bazaar_shop::{
     AccountId, Operation,
@@ -24,7 +24,7 @@ fn ann() -> AccountId {
     "ann".parse().unwrap()
 }
 
-/// Basket 1 has bought 3 A and 2 B as orders 1 and 2, basket 2 holds the same, and order 3 has returned 1 A. Returns the
+/// Basket 1 bought 3 A and 2 B as orders 1 and 2, basket 2 holds the same, and order 3 returned 1 A. Returns the
 /// problems after `spoil`.
 fn problems(spoil: impl FnOnce(&StateDb)) -> Vec<String> {
     let (_directory, state) = open();
@@ -103,7 +103,7 @@ fn the_audit_finds_a_return_that_is_repriced_uncounted_or_too_large() {
         change_order(db, 3, |order| order.quantity = Quantity::new(4).unwrap());
         change(db, &numbered(RETURNED, 1), |returned: &mut u64| *returned = 4);
     });
-    assert_eq!(too_large[0], "order 1: 4 were returned of 3");
+    assert_eq!(too_large[0], "order 1: 4 of 3 units were returned");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! What the database adds to the rules of baskets, which `common/shop` tests: restarts, full disks and the index.
+//! Basket storage: restarts, full disks and the index. `common/shop` tests the basket rules.
 
 use Side::Buy;
 use bazaar_protocol::query::{FindOrders, RejectedLinesOf};
@@ -44,7 +44,7 @@ fn without_space_only_a_request_that_ends_a_hold_gets_an_entry() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 
-    /// One name and one account begin with the other, and rows of the index end at random orders.
+    /// One name and one account are prefixes of the others, and index rows end at random orders.
     #[test]
     fn pages_from_the_index_equal_a_scan(
         trades in prop::collection::vec((0..2_usize, 0..3_usize, prop::bool::weighted(0.2)), 0..60),

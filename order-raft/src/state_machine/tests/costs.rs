@@ -1,5 +1,5 @@
 //! A request costs no more than it is charged: every operation and query, against the largest records that a client can
-//! have prepared. Costs are bytes, as RocksDB counts them. The test prints the table.
+//! create. Costs are in bytes, as counted by RocksDB. The test prints them as a table.
 
 use std::{
     collections::{BTreeSet, HashSet},
@@ -18,9 +18,9 @@ use rocksdb::perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats};
 
 use super::*;
 
-/// For each unit of an operation's weight. An order with the longest texts has about 500 bytes.
+/// Per unit of operation weight. An order with maximum-length strings takes about 500 bytes.
 const OPERATION_BYTES_MAX: usize = 2_048;
-/// For each item of a query. Large reads run on another thread, and one call has at most 1,024 items.
+/// Per query item. Large reads run on another thread, and one call has at most 1,024 items.
 const QUERY_BYTES_MAX: usize = 12_288;
 
 fn stock(number: usize) -> String {
@@ -56,7 +56,7 @@ fn settle(text: &str, id: u64, action: BasketAction, lines: usize) -> Operation 
     })
 }
 
-/// Basket 1 is confirmed, and the baskets 2 to 4 are held.
+/// Basket 1 is confirmed, and baskets 2 to 4 are held.
 fn prepared() -> (tempfile::TempDir, Arc<ReplicatedState>) {
     let (directory, state) = open();
     apply(&state, 1, &Command::new((0..BASKET_LINES_MAX).map(|line| listing(&stock(line), 100)).collect()));
@@ -123,7 +123,7 @@ fn queries() -> Vec<(&'static str, Query)> {
     ]
 }
 
-/// The bytes that `work` reads from RocksDB and writes to it, and the size of the response that it returns.
+/// The bytes that `work` reads from and writes to RocksDB, and its response size.
 fn cost(state: &ReplicatedState, work: impl FnOnce() -> usize) -> [usize; 3] {
     let stored = || state.flush_db().unwrap().dump().unwrap().into_iter().collect::<BTreeSet<_>>();
     let before = stored();
@@ -136,7 +136,7 @@ fn cost(state: &ReplicatedState, work: impl FnOnce() -> usize) -> [usize; 3] {
     [read, stored().difference(&before).map(|(key, record)| key.len() + record.len()).sum(), response]
 }
 
-/// How many variants `T` has: the first code that does not begin one, whatever follows it.
+/// The number of variants of `T`: the first tag that fails to decode, whatever follows it.
 pub(super) fn variants<T: serde::de::DeserializeOwned + fmt::Debug>() -> usize {
     let start = codec::encode(&());
     let is_unknown = |code: &u8| {
@@ -169,7 +169,7 @@ fn no_request_costs_more_than_its_weight() {
     for (what, operation) in operations() {
         add(what, operation.weight(), run(Command::new(vec![operation])), OPERATION_BYTES_MAX);
     }
-    // A sweep ends one of the two expired holds, because that has used up its lines.
+    // A sweep ends only one of the two expired holds, which exhausts its line budget.
     let sweep = Command { time: Timestamp::from_millis(60_000), ..Command::new(Vec::<Operation>::new()) };
     add("sweep", BASKET_LINES_MAX, run(sweep), OPERATION_BYTES_MAX);
     assert_eq!(state.open_holds(), 1);
@@ -177,7 +177,7 @@ fn no_request_costs_more_than_its_weight() {
     assert_eq!(too_dear, [""; 0]);
 }
 
-/// These requests have no body to speak of, and each new key makes them count again.
+/// These requests have almost no body, and each new key makes them count again.
 #[test]
 fn a_short_request_that_can_be_repeated_adds_little_to_the_disk() {
     let (_directory, state) = prepared();

@@ -1,4 +1,4 @@
-//! The feed: what its events say, and how queries filter and page them.
+//! The feed: event contents, filtering and pagination.
 
 use Side::Buy;
 use bazaar_protocol::query::FoundEvents;
@@ -20,7 +20,7 @@ fn page(shop: &Shop, find: FindEvents) -> (Vec<u64>, Option<u64>) {
     (numbers(&found), found.next)
 }
 
-/// Events 1 and 2 list A and B. Then, at the seconds 1, 2 and 3, `ann` holds A (3, 6, 9), a client without an account
+/// Events 1 and 2 list A and B. Then, at seconds 1, 2 and 3, `ann` holds A (3, 6, 9), a client without an account
 /// buys B (4, 7, 10), and `ann` buys A (5, 8, 11).
 fn shop_with_eleven_events() -> Shop {
     let mut shop = Shop::new();

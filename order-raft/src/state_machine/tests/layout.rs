@@ -1,4 +1,4 @@
-//! Orders that share rows: every way of reading them, wherever entries and writes end.
+//! Orders that share rows: every read path, across all entry and write boundaries.
 
 use super::*;
 use crate::state_machine::{families::ORDERS, order_rows::GROUP_ORDERS};

@@ -1,4 +1,4 @@
-//! Where a limit cuts a list, the rest follows in the next page or step, and nothing is skipped or repeated.
+//! When a limit truncates a list, the rest follows in the next page or step, with no gaps or duplicates.
 
 use Side::{Buy, Sell};
 use bazaar_protocol::query::{FindOrders, OrdersAfter, StocksChangedAfter};
@@ -17,7 +17,7 @@ use crate::state_machine::{
     store::STEP_BYTES,
 };
 
-/// Reads page after page. `read` gets the cursor, and returns a page with the next cursor, if there is one.
+/// Reads all pages. `read` takes the cursor and returns a page and the next cursor, if any.
 fn pages<T, C>(first: C, mut read: impl FnMut(C) -> (Vec<T>, Option<C>)) -> Vec<Vec<T>> {
     let mut cursor = Some(first);
     let next_page = || {
@@ -25,7 +25,7 @@ fn pages<T, C>(first: C, mut read: impl FnMut(C) -> (Vec<T>, Option<C>)) -> Vec<
         cursor = next;
         Some(page)
     };
-    // No test expects this many, so a cursor that stands still fails the comparison.
+    // No test expects this many, so a stuck cursor fails the comparison.
     std::iter::from_fn(next_page).take(20).collect()
 }
 
@@ -33,7 +33,7 @@ fn ann() -> AccountFilter {
     "ann".parse().ok().into()
 }
 
-/// `ann` makes the orders 1 to `count`. Those for which `is_of_b` holds buy B, and the others trade A.
+/// `ann` creates orders 1 to `count`. Those that match `is_of_b` buy B, and the others trade A.
 fn shop_with_orders(count: u64, is_of_b: impl Fn(u64) -> bool) -> Shop {
     let shop = Shop::new();
     let line = |number| if is_of_b(number) { ("B", Buy, 1) } else { ("A", [Buy, Sell][number as usize % 2], 1) };
@@ -126,11 +126,11 @@ fn a_search_that_has_examined_enough_continues_at_the_next_order() {
     let backwards = [vec![2 * most + 1, 2 * most, most + 2], vec![most + 1, most, 2], vec![1]];
     assert_eq!(found_orders(&shop, FindOrders { newest_first: true, ..find }), backwards);
 
-    // The events 1 and 2 are the listings.
+    // Events 1 and 2 are the listings.
     let events = expected.map(|page| Vec::from_iter(page.into_iter().map(|order| order + 2)));
     let of_b = FindEvents { name: Some(name("B")), limit: 100, ..FindEvents::default() };
     assert_eq!(found_events(&shop, FindEvents { account: ann(), ..of_b.clone() }), events);
-    // The index of the stock skips the orders of A, so one page is enough.
+    // The stock index skips orders for A, so one page is enough.
     assert_eq!(found_events(&shop, of_b), [[vec![2], events.concat()].concat()]);
 }
 
@@ -140,7 +140,7 @@ fn a_search_continues_after_a_page_without_a_match() {
     let shop = shop_with_orders(last, |number| number == last);
     assert_eq!(found_orders(&shop, search(Some(name("B")), ann(), 100)), [vec![], vec![last]]);
     let of_b = FindEvents { name: Some(name("B")), account: ann(), limit: 100, ..FindEvents::default() };
-    // The events 1 and 2 are the listings.
+    // Events 1 and 2 are the listings.
     assert_eq!(found_events(&shop, of_b), [vec![], vec![last + 2]]);
 }
 
@@ -171,7 +171,7 @@ fn pages_of_changed_stocks_have_every_change_once() {
 #[test]
 fn pages_of_orders_stocks_positions_and_holds_have_every_item_once() {
     let shop = Shop::new();
-    // Some names begin with others, and a removed stock lies between two listed ones.
+    // Some names are prefixes of others, and a removed stock sorts between two listed ones.
     let stocks = ["A", "AA", "AB", "B", "C", "D"];
     shop.apply(["AA", "AB", "BB", "C", "D"].map(|stock| listing(stock, 9).into()).into());
     let removal = Listing { key: key("remove"), change: ListingChange::Remove, ..listing("BB", 0) };
@@ -285,7 +285,7 @@ fn copies_and_scrubs_that_take_several_steps_miss_no_row() {
     salvage::assemble(&db, &[], &salvaged).unwrap();
     assert!(salvaged.dump().unwrap() == rows);
 
-    // Each step of a scrub ends with the row that takes it over the limit, and names the row after that one.
+    // Each scrub step ends with the row that exceeds the limit, and returns the next row as its cursor.
     let mut expected = Vec::new();
     let mut bytes = 0;
     for (key, record) in db.db().iterator_cf(db.family(ORDERS), rocksdb::IteratorMode::Start).map(Result::unwrap) {

@@ -1,4 +1,4 @@
-//! Tests of the replicated state: determinism, one outcome per key, order numbers, quantities and digests.
+//! State machine tests: determinism, one outcome per key, order numbers, quantities and digests.
 
 mod audit;
 mod baskets;
@@ -94,12 +94,12 @@ pub(crate) fn open_for_tasks() -> (PathBuf, Arc<ReplicatedState>) {
     (path, state)
 }
 
-/// Adds rows for four steps of a scrub to the end of `family`, and flips a bit on the disk in the last of these steps.
+/// Appends enough rows to `family` for four scrub steps, and flips a bit on disk in the last step.
 pub(crate) fn add_rows_with_late_corruption(state: &ReplicatedState, family: &str) {
     use std::os::unix::fs::FileExt;
 
     let db = state.flush_db().unwrap();
-    // Random, so that no compression moves the rows within the file.
+    // Random, so that compression does not shift the rows within the file.
     let value = Vec::from_iter((0..store::STEP_BYTES / 256).flat_map(|_| uuid::Uuid::new_v4().into_bytes()));
     for row in 0..64 {
         db.db().put_cf(db.family(family), [u8::MAX, row], &value).unwrap();
@@ -123,7 +123,7 @@ pub(crate) fn apply(state: &ReplicatedState, index: u64, command: &Command) -> V
     state.apply(&[&entry(index, command)]).unwrap().remove(0).decisions
 }
 
-/// Lists `count` stocks in the first entries of the log, and returns their names, which are sorted.
+/// Lists `count` stocks in the first log entries and returns their sorted names.
 pub(crate) fn list_many(state: &ReplicatedState, count: usize, per_entry: usize) -> Vec<StockName> {
     let listings: Vec<Listing> = (0..count).map(|number| listing(&format!("S{number:06}"), 1)).collect();
     for (index, listings) in (1..).zip(listings.chunks(per_entry)) {
@@ -132,7 +132,7 @@ pub(crate) fn list_many(state: &ReplicatedState, count: usize, per_entry: usize)
     listings.iter().map(|listing| listing.name).collect()
 }
 
-/// Trades of A whose orders take more than two steps of a copy. Their keys are random, so they hardly compress.
+/// Trades of A whose orders take more than two copy steps. Their keys are random, so they barely compress.
 pub(crate) fn bulky_trades() -> Vec<Operation> {
     const KEY_BYTES: usize = 7 * uuid::fmt::Simple::LENGTH;
     let bulky = |number: usize| {
@@ -142,7 +142,7 @@ pub(crate) fn bulky_trades() -> Vec<Operation> {
     (0..=2 * store::STEP_BYTES / KEY_BYTES).map(bulky).collect()
 }
 
-/// How many orders the index lists.
+/// The number of indexed orders.
 pub(crate) fn indexed_orders(state: &ReplicatedState) -> u64 {
     index::progress(&state.current_db()).unwrap().orders
 }

@@ -1,4 +1,4 @@
-//! A small shop on a real database, with a clock that the test sets.
+//! A small shop on a real database, with a manual clock.
 
 use Side::Buy;
 use bazaar_protocol::query::BasketById;
@@ -9,7 +9,7 @@ use bazaar_shop::{
 
 use super::*;
 
-/// 100 of A and 50 of B, at most 200 of each. Requests are those of the account `ann`, each with a new key.
+/// 100 of A and 50 of B, at most 200 of each. Requests use the account `ann`, each with a new key.
 pub(super) struct Shop {
     pub(super) state: Arc<ReplicatedState>,
     directory: tempfile::TempDir,
@@ -78,7 +78,7 @@ impl Shop {
         }))
     }
 
-    /// The quantity 0 returns the rest.
+    /// A quantity of 0 returns the rest.
     pub(super) fn give_back(&self, number: u64, quantity: u64) -> Result<Outcome, Rejection> {
         self.run(Operation::Return(Return {
             key: self.key(),
@@ -97,7 +97,7 @@ impl Shop {
         query(&self.state, BasketById(id)).0.unwrap()
     }
 
-    /// Of A: available, held, and owned by `ann`.
+    /// Units of A: available, held, and owned by `ann`.
     pub(super) fn units(&self) -> (u64, u64, i64) {
         let stock = self.state.inventory().unwrap().stocks[0];
         let page = query(&self.state, PositionsOf { account: "ann".parse().unwrap(), after: None, limit: 1 }).0;

@@ -1,4 +1,4 @@
-//! A read reports a log index that covers all that its result shows. The leader waits for the release of that index
+//! A read reports a log index that covers everything in its result. The leader waits for that index to be released
 //! (lease rule R5), so a lower one would let a client see a change, and then a cached quantity from before it.
 
 use std::{collections::BTreeSet, sync::Barrier, thread};
@@ -11,7 +11,7 @@ use bazaar_shop::{
 
 use super::*;
 
-/// There is no wildcard, so whoever adds a kind of query gets here. Add one to [`queries`] too, and an entry that
+/// No wildcard arm, so a new query kind fails to compile here. Add it to [`queries`] too, and add an entry that
 /// changes its result to [`log`].
 fn kind(query: &Query) -> &'static str {
     match query {
@@ -56,7 +56,7 @@ pub(crate) fn queries() -> Vec<Query> {
     queries
 }
 
-/// One operation for each entry.
+/// One operation per entry.
 fn log() -> Vec<Operation> {
     let account = || "ann".parse().ok();
     let basket = |text, quantity| {
@@ -120,8 +120,8 @@ fn a_query_reports_an_entry_that_is_applied_while_it_runs() {
         let started = Barrier::new(queries.len() + 1);
         thread::scope(|scope| {
             let mut readers = Vec::new();
-            // A read first notes the applied index, and checks for a fault before it turns to the database. So this
-            // lock stops the readers between the two. One that is late only sees the entry from its start.
+            // A read records the applied index, then checks for a fault before it accesses the database. This
+            // lock blocks readers between the two. A late reader simply sees the entry from the start.
             state.faults.send_modify(|_| {
                 readers.extend(queries.iter().map(|query| {
                     scope.spawn(|| {
@@ -130,7 +130,7 @@ fn a_query_reports_an_entry_that_is_applied_while_it_runs() {
                     })
                 }));
                 started.wait();
-                // The pause only makes a wrong order of reads likely to show. Correct code passes at any speed.
+                // The sleep only helps expose misordered reads. Correct code passes at any speed.
                 thread::sleep(Duration::from_millis(5));
                 apply(&state, index, &Command::new(vec![operation]));
             });

@@ -1,8 +1,8 @@
-//! Tests of the state on disk: snapshots, checkpoints, crashes and corruption.
+//! On-disk state tests: snapshots, checkpoints, crashes and corruption.
 
 use super::*;
 
-/// Checks the kind of a fault, and that its message has `reason` in it.
+/// Checks a fault's kind, and that its message contains `reason`.
 #[track_caller]
 fn assert_fault(fault: &Fault, kind: FaultKind, reason: &str) {
     assert!(fault.kind == kind && fault.message.contains(reason), "{fault:?}");
@@ -68,7 +68,7 @@ async fn a_restart_continues_from_an_installed_snapshot_without_a_checkpoint() {
     assert_eq!(ReplicatedState::open(directory.path()).unwrap().applied_index(), 1);
 }
 
-/// Opens a copy of the files of an open database: what a killed process leaves.
+/// Opens a copy of an open database's files, simulating a killed process.
 fn killed(generation: &Path) -> (tempfile::TempDir, Arc<ReplicatedState>) {
     let directory = tempfile::tempdir().unwrap();
     std::fs::create_dir(directory.path().join("state")).unwrap();
@@ -158,7 +158,7 @@ fn a_backup_that_misses_a_file_starts_a_repair() {
     assert_eq!(state.old_corruption(), Some(fault));
 }
 
-/// The old state is the only one that a restart finds until the file `CURRENT` names the new one.
+/// A restart finds only the old state until `CURRENT` points to the new one.
 #[test]
 fn a_snapshot_replaces_the_old_state_only_after_the_switch_is_on_disk() {
     let [(sender, leader), (directory, state)] = [open(), open()];
@@ -178,7 +178,7 @@ fn a_snapshot_replaces_the_old_state_only_after_the_switch_is_on_disk() {
     assert_eq!(state.applied_index(), 1);
     drop(state);
 
-    // The start deletes every other directory, so also the obstacle.
+    // Startup deletes all other directories, including the obstacle.
     let state = ReplicatedState::open(directory.path()).unwrap();
     assert_eq!((state.applied_index(), old.exists(), new.exists()), (1, true, false));
     install(&state).unwrap();
@@ -329,7 +329,7 @@ fn a_snapshot_does_not_replace_orders_that_it_lacks() {
     leader.flush_db().unwrap().checkpoint(&snapshot).unwrap();
     let error = observer.install(&snapshot, Some(log_id(3))).unwrap_err();
     let fault = Fault::within(&error).unwrap();
-    assert_fault(&fault, FaultKind::Diverged, "its orders differ from those of the majority");
+    assert_fault(&fault, FaultKind::Diverged, "its orders differ from the majority's");
     assert_eq!((observer.fault(), observer.summary()), (Some(fault), before.clone()));
     // The check comes before the switch, so a restart finds the old state too.
     observer.save().unwrap();

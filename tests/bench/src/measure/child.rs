@@ -6,11 +6,11 @@ use anyhow::{Context, Result, ensure};
 use bazaar_harness::process::Process;
 use tokio::{process::Command, time::timeout};
 
-/// Replaces the shell with the program, in an empty environment so that the user's settings do not change the results.
-/// Exits instead if the parent ended before setpriv could request a signal for that.
+/// Replaces the shell with the binary, in an empty environment so that the user's settings do not change the results.
+/// Exits instead if the parent exited before setpriv could set the parent-death signal.
 const EXEC_SCRIPT: &str = r#"[ "$PPID" = "$0" ] && exec env -i "$@""#;
 
-/// The command that starts every child. The kernel kills the child when this process ends. Root can switch the user.
+/// The command that starts every child. The kernel kills the child when this process exits. Root can switch the user.
 pub fn wrapper(user: Option<&str>) -> Vec<String> {
     let own = std::process::id().to_string();
     let switch = user.map_or(vec![], |user| vec!["--reuid", user, "--regid", user, "--clear-groups"]);
@@ -18,7 +18,7 @@ pub fn wrapper(user: Option<&str>) -> Vec<String> {
     words.map(str::to_owned).chain(super::zones::variables().iter().cloned()).collect()
 }
 
-/// Starts a program in the background and writes its output to `log`.
+/// Starts a command in the background and writes its output to `log`.
 pub fn start<A: AsRef<OsStr>>(
     wrapper: &[String],
     program: &Path,
@@ -29,7 +29,7 @@ pub fn start<A: AsRef<OsStr>>(
     Process::start_wrapped(&wrapper, &program.to_string_lossy(), arguments, log)
 }
 
-/// Runs a program and waits until it ends; kills it after `limit`.
+/// Runs a command to completion; kills it after `limit`.
 pub async fn output<A: AsRef<OsStr>>(
     wrapper: &[String],
     program: &Path,
@@ -46,7 +46,7 @@ pub async fn output<A: AsRef<OsStr>>(
     ended.with_context(|| format!("cannot start {name}"))
 }
 
-/// Like [`output`], but fails if the program does; returns its stdout.
+/// Like [`output`], but fails if the command does; returns its stdout.
 pub async fn succeeds<A: AsRef<OsStr>>(
     wrapper: &[String],
     program: &Path,

@@ -13,7 +13,7 @@ use anyhow::{Context, Result, ensure};
 use serde::Serialize;
 
 const SYNCS: usize = 101;
-/// File systems in memory, as `stat` calls them.
+/// In-memory file systems, as `stat` names them.
 const IN_MEMORY: [&str; 2] = ["tmpfs", "ramfs"];
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -27,7 +27,7 @@ pub struct Machine {
     pub kernel: String,
     /// The file system of the temporary directory.
     pub file_system: String,
-    /// The median time to append a record to a file there, and to sync it.
+    /// The median time to append a record to a file there and fsync it.
     pub sync_us: u128,
 }
 
@@ -60,7 +60,7 @@ fn sync_time() -> Result<Duration> {
     Ok(times[SYNCS / 2])
 }
 
-/// The output of a program, if it exists and succeeds.
+/// The output of a command, if it exists and succeeds.
 fn output_of(program: &str, arguments: &[&str]) -> Option<String> {
     let output = Command::new(program).args(arguments).output().ok().filter(|output| output.status.success())?;
     Some(String::from_utf8(output.stdout).ok()?.trim().to_owned())
@@ -73,7 +73,7 @@ fn file_system(format: &str) -> Result<String> {
         .with_context(|| format!("cannot use {}; set TMPDIR to another directory", directory.display()))
 }
 
-/// Rejects a temporary directory in memory, where a sync costs nothing.
+/// Rejects a temporary directory in memory, where fsync is free.
 pub fn require_disk() -> Result<()> {
     let kind = file_system("%T")?;
     let directory = env::temp_dir();

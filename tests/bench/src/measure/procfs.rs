@@ -15,7 +15,7 @@ pub struct Stat {
     /// The parent's process id.
     pub parent: u32,
     pub own_ticks: u64,
-    /// Ticks of children that have ended.
+    /// Ticks of children that have exited.
     pub ended_ticks: u64,
 }
 
@@ -46,7 +46,7 @@ pub struct MachineTicks {
     pub programs: u64,
     /// Includes waiting for a disk.
     pub idle: u64,
-    /// Used by other guests of the host.
+    /// Steal time: used by other guests on the host.
     pub stolen: u64,
 }
 
@@ -66,7 +66,7 @@ impl MachineTicks {
 pub struct Processes(pub BTreeMap<u32, Stat>);
 
 impl Processes {
-    /// Ticks of a process and all its descendants, including those that have ended.
+    /// Ticks of a process and all its descendants, including those that have exited.
     pub fn tree_ticks(&self, root: u32) -> u64 {
         let in_tree = self.0.iter().filter(|(pid, _)| self.descends(**pid, root));
         in_tree.map(|(_, stat)| stat.own_ticks + stat.ended_ticks).sum()

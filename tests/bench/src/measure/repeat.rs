@@ -11,14 +11,14 @@ use crate::measure::{
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub struct Timing {
     pub warm_up_s: u64,
-    /// For each repeat.
+    /// Per run.
     pub duration_s: u64,
     pub repeats: usize,
 }
 
 impl Timing {
     pub const FULL: Self = Self { warm_up_s: 2, duration_s: 5, repeats: 5 };
-    /// Only to check that everything works.
+    /// A smoke test only.
     pub const QUICK: Self = Self { warm_up_s: 1, duration_s: 1, repeats: 1 };
 }
 

@@ -14,7 +14,7 @@ use crate::measure::procfs::{MachineTicks, Processes, Stat, TICKS_PER_S};
 /// The group of the load generators.
 pub const CLIENT: &str = "client";
 
-/// Limits how often the processes are read again because one has ended meanwhile.
+/// Limits the retries when a process exits during a scan.
 const READS_MAX: usize = 20;
 /// After a load, the servers must be idle within this time.
 const SETTLE_S_MAX: u64 = 300;
@@ -59,7 +59,7 @@ impl Snapshot {
             .iter()
             .map(|group| (group.name, group.pids.iter().map(|pid| processes.tree_ticks(*pid)).sum()))
             .collect();
-        // A load generator is either this process, or a child that has ended before the next snapshot.
+        // A load generator is either this process, or a child that exits before the next snapshot.
         let driver = processes.0.get(&own).context("this process is not in /proc")?;
         ticks.insert(CLIENT, driver.own_ticks + driver.ended_ticks);
         let known_ticks = processes.tree_ticks(own) + processes.kernel_ticks();
@@ -95,10 +95,10 @@ pub async fn settle(groups: &[Group]) -> Result<()> {
             return Ok(());
         }
     }
-    bail!("the servers are still busy {SETTLE_S_MAX} s after the load has ended")
+    bail!("the servers are still busy {SETTLE_S_MAX} s after the load ended")
 }
 
-/// Reads all processes. Starts again if one ends meanwhile, because its ticks move to its parent.
+/// Reads all processes. Retries if one exits meanwhile, because its ticks move to its parent.
 fn read_processes() -> Result<Processes> {
     let mut all = Processes::default();
     for _ in 0..READS_MAX {

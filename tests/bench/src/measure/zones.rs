@@ -12,7 +12,7 @@ use bazaar_harness::faults::{
 };
 use tempfile::TempDir;
 
-/// What is added to each round trip between servers, and to each sync.
+/// The latency added to each round trip between servers and to each fsync.
 pub const DELAY_MS: u64 = 1;
 
 /// All processes share one set of the shim's control files, under this name.
@@ -21,7 +21,7 @@ const ALL: &str = "all";
 /// The library that slows a process's fsyncs, and the environment variables that load it. [`enter`] sets them.
 static SLOW_DISKS: OnceLock<(Shim, [String; 3])> = OnceLock::new();
 
-/// Adds the delays for all processes that start from now on. Keep the returned directory until they have ended.
+/// Adds the delays for all processes that start from now on. Keep the returned directory until they exit.
 pub fn enter() -> Result<TempDir> {
     zones::separate(Duration::from_millis(DELAY_MS))?;
     let directory = TempDir::new()?;

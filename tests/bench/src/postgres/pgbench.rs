@@ -19,7 +19,7 @@ pub fn parse(printed: &str, logs: &[String]) -> Result<LoadResult> {
     Ok(LoadResult {
         lookups_us: None,
         operations: latencies_us.len() as u64,
-        rate_per_s: value(printed, "tps = ").context("pgbench printed no rate")?,
+        rate_per_s: value(printed, "tps = ").context("pgbench printed no throughput")?,
         p50_ms: ms(0.5),
         p99_ms: ms(0.99),
     })

@@ -54,7 +54,7 @@ const SLACK: Duration = Duration::from_secs(60);
 /// A running cluster. Dropping it stops the processes and removes their data.
 #[derive(Debug)]
 pub struct Postgres {
-    // Fields are dropped in this order: the processes must end before their directory is removed.
+    // Fields are dropped in this order: the processes must exit before their directory is removed.
     /// Only for lookups and trades.
     http: Option<Process>,
     servers: Vec<Process>,

@@ -18,7 +18,7 @@ pub struct Point {
     pub rate_per_s: Spread,
     pub p50_ms: Spread,
     pub p99_ms: Spread,
-    /// The `p50` and the `p99` of the lookups alone, each as the median of the repeats.
+    /// The `p50` and the `p99` of the lookups alone, each as the median of the runs.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub lookups_us: BTreeMap<String, f64>,
     /// CPU share of other processes and of other guests of the host, in the worst run.
@@ -36,7 +36,7 @@ pub struct Point {
 }
 
 impl Point {
-    /// Panics if there are no repeats.
+    /// Panics if there are no runs.
     pub fn new(name: impl Into<String>, clients: u64, repeats: Vec<Repeat>) -> Self {
         let spread = |figure: &dyn Fn(&Repeat) -> f64| Spread::of(repeats.iter().map(figure)).expect("no repeats");
         let others = |repeat: &Repeat| repeat.usage.others_percent + repeat.usage.stolen_percent;
@@ -77,7 +77,7 @@ fn lookups_us(repeats: &[Repeat]) -> BTreeMap<String, f64> {
     [("p50", p50s), ("p99", p99s)].into_iter().filter_map(|(name, all)| Some((name.to_owned(), median(all)?))).collect()
 }
 
-/// The CPU time of each group in all repeats, in microseconds, divided by the number of operations.
+/// The CPU time of each group in all runs, in microseconds, divided by the number of operations.
 fn cpu_us_per_operation(repeats: &[Repeat]) -> BTreeMap<String, f64> {
     let operations: u64 = repeats.iter().map(|repeat| repeat.result.operations).sum();
     let mut sums: BTreeMap<String, f64> = BTreeMap::new();
@@ -92,7 +92,7 @@ pub(crate) mod tests {
     use super::*;
     use crate::measure::{load_result::LoadResult, usage::Usage};
 
-    /// A repeat with 1,000 operations.
+    /// A run with 1,000 operations.
     pub(crate) fn one(rate_per_s: f64, leader_cpu_s: f64, others_percent: f64) -> Repeat {
         let usage = Usage {
             others_percent,
@@ -111,7 +111,7 @@ pub(crate) mod tests {
             Point::new("trades-64", 64, vec![one(100.0, 0.02, 1.0), one(300.0, 0.04, 9.5), one(200.0, 0.03, 2.0)]);
         assert_eq!(point.rate_per_s, Spread { median: 200.0, min: 100.0, max: 300.0 });
         assert!((point.cpu_us_per_operation["leader"] - 30.0).abs() < 1e-9);
-        assert_eq!((point.others_percent, point.is_noisy()), (10.5, true), "the worst repeat counts");
+        assert_eq!((point.others_percent, point.is_noisy()), (10.5, true), "the worst run counts");
     }
 
     #[test]

@@ -27,10 +27,10 @@ pub fn show(document: &Document) -> String {
     let mut parts = vec![
         format!(
             "{time}, revision {revision}: {cores} cores ({processor}), Linux {kernel}, {file_system}, \
-             {sync_us} microseconds for a sync\n"
+             {sync_us} microseconds per fsync\n"
         ),
         rates(&both, *timing),
-        details("latency of lookups, microseconds", &["p50", "p99"], &both, |point| &point.lookups_us),
+        details("lookup latency, microseconds", &["p50", "p99"], &both, |point| &point.lookups_us),
         details("CPU time per operation, microseconds", &GROUPS, &both, |point| &point.cpu_us_per_operation),
     ];
     if both.iter().any(|point| point.is_noisy()) {

@@ -113,7 +113,7 @@ def reads(bazaar, basket):
 async def feeds(bazaar):
     print("a feed without a cursor starts at:", await start_of(bazaar.stream_orders()))
     print("a feed from the beginning starts at:", await start_of(bazaar.stream_orders("0")))
-    # Nothing says when the feed has connected, so trade until it yields an order.
+    # Nothing signals when the feed has connected, so trade until it yields an order.
     first = asyncio.create_task(take(1, bazaar.stream_orders("now")))
     while not first.done():
         await bazaar.create_order(BUY, key=new_key())
@@ -188,7 +188,7 @@ async def main():
     await feeds(bazaar)
     await storage(bazaar)
     await wrong_port()
-    # An attempt waits 15 seconds for its response, so these run together.
+    # An attempt times out after 15 seconds, so these run concurrently.
     patient, impatient, lines = await asyncio.gather(
         outcome(later.create_order(BUY, key="silent-once-1")),
         outcome(Client(STAND_IN, retry_seconds=1).create_order(BUY, key="silent-once-2")),

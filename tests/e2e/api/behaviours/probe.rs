@@ -20,7 +20,7 @@ pub(super) async fn observe(frontend: &str, stand_in: &str) -> Result<Vec<String
         bazaar.create_order(&new_key(), &buy()?).await?;
     }
     let early = [feeds(&bazaar).await?, storage(&bazaar).await?, wrong_port().await?].concat();
-    // An attempt waits 15 seconds for its response, so these run together.
+    // An attempt times out after 15 seconds, so these run concurrently.
     let (silence, limits) = tokio::try_join!(silence(&later), limits(&later))?;
     Ok([early, silence, limits, later_server(&later).await?].concat())
 }
@@ -48,8 +48,7 @@ async fn start_of(bazaar: &Bazaar, start: Start) -> Result<u64> {
     Ok(bazaar.stream_orders(start, None).await?.next().await?.number)
 }
 
-/// The value after it was written as JSON and read again, inside a tagged enum as an application may have for its
-/// state.
+/// Round-trips the value through JSON inside a tagged enum, as an application might store its state.
 fn stored<T: Serialize + DeserializeOwned>(value: &T) -> Result<T> {
     #[derive(Serialize, Deserialize)]
     #[serde(tag = "step")]
@@ -60,7 +59,7 @@ fn stored<T: Serialize + DeserializeOwned>(value: &T) -> Result<T> {
     Ok(value)
 }
 
-/// Makes one read of each kind. Returns the names of those that fail, or whose result differs after it was stored.
+/// Performs each kind of read. Returns the names of those that fail or whose result does not round-trip.
 async fn failing_reads(bazaar: &Bazaar, basket: &Basket) -> Result<String> {
     fn survives<T: Serialize + DeserializeOwned + PartialEq + Debug>(result: Result<T, Error>) -> bool {
         result.is_ok_and(|value| stored(&value).is_ok_and(|copy| copy == value))

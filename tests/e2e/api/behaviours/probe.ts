@@ -1,6 +1,6 @@
 // usage: node probe.js FRONTEND_URL STAND_IN_URL
 //
-// Prints the lines of table.txt, as it observes them for the TypeScript package. The cluster must have no orders yet.
+// Prints the lines of table.txt, as it observes them for the TypeScript client. The cluster must have no orders yet.
 
 import { setTimeout as sleep } from "node:timers/promises";
 import { isDeepStrictEqual } from "node:util";
@@ -38,7 +38,7 @@ async function outcome(call: Promise<unknown>) {
   }
 }
 
-/** Makes one read of each kind. Returns the names of those that fail, or whose result is not right. */
+/** Performs each kind of read. Returns the names of those that fail or return the wrong result. */
 async function wrongReads(bazaar: Bazaar, basket: Basket, isRight: (result: unknown) => boolean) {
   const reads = {
     stock: () => bazaar.getStock("S1"),
@@ -60,7 +60,7 @@ async function wrongReads(bazaar: Bazaar, basket: Basket, isRight: (result: unkn
 async function feeds() {
   console.log("a feed without a cursor starts at:", await startOf(bazaar.streamOrders()));
   console.log("a feed from the beginning starts at:", await startOf(bazaar.streamOrders({ after: "0" })));
-  // Nothing says when the feed has connected, so trade until it yields an order.
+  // Nothing signals when the feed has connected, so trade until it yields an order.
   let first: Order | undefined;
   take(1, bazaar.streamOrders({ after: "now" })).then(([{ order }]) => (first = order));
   while (!first) await bazaar.createOrder(BUY);
@@ -125,7 +125,7 @@ for (let count = 0; count < 3; count++) await bazaar.createOrder(BUY);
 await feeds();
 await storage();
 await wrongPort();
-// An attempt waits 15 seconds for its response, so these run together.
+// An attempt times out after 15 seconds, so these run concurrently.
 const [patient, impatient, lines] = await Promise.all([
   outcome(later.createOrder(BUY, { key: "silent-once-1" })),
   outcome(client(STAND_IN, 1).createOrder(BUY, { key: "silent-once-2" })),

@@ -2,7 +2,7 @@
 
 A proxy in front of a real frontend. It prints its own URL, and serves until it is killed.
 
-It plays a later server, which adds all that "API stability" in docs/reference/http.md allows:
+It simulates a newer server that adds everything "API stability" in docs/reference/http.md allows:
 
 - Every JSON object of a response has the field `later`.
 - Event 2 has the type `stock_audited`, and only the fields that all events have. This holds in lists and in streams.
@@ -10,13 +10,13 @@ It plays a later server, which adds all that "API stability" in docs/reference/h
 - The state `cancelled` of a basket is called `archived`.
 - `X-Cache` has the value `nearby`, and each event of a stream begins with a comment.
 
-It also misbehaves on request. In place of the star, use any text that is new for each experiment:
+It also misbehaves on request. Replace the star with a unique string for each experiment:
 
-- The first change with the key `silent-once-*` gets no response, and is not passed on. Later attempts are passed on.
+- The first change with the key `silent-once-*` gets no response and is not forwarded. Retries are forwarded.
 - A change with the key `overloaded-*` always gets 503.
 - A lookup of the stock `Silent-*` never gets a response.
 - A lookup of `Slow-*` returns the stock S1 late. It waits until 64 connections have asked for this name, but at most
-  for 10 seconds, and then for another half second. So a client has the time to open all the connections that it wants.
+  for 10 seconds, and then for another half second. This gives a client time to open all its connections.
 - A lookup of `Connections-NAME`, such as `Connections-Slow-1`, returns the stock S1 with another `quantity`. That is
   the largest number of connections that were open at once and had asked for the stock NAME.
 """
@@ -53,7 +53,7 @@ def later_object(fields):
 
 
 def later_json(text):
-    # A float would lose digits of money. So decimals pass through as marked strings.
+    # A float would lose precision, so decimals pass through as marked strings.
     value = json.loads(text, object_hook=later_object, parse_float=lambda digits: f"decimal:{digits}")
     return re.sub(r'"decimal:([^"]*)"', r"\1", json.dumps(value))
 
@@ -72,7 +72,7 @@ class Handler(BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
 
     def handle(self):
-        # Clients hang up whenever their time is over.
+        # Clients hang up when they time out.
         with suppress(OSError, HTTPException):
             super().handle()
         with changed:

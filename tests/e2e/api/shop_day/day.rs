@@ -1,4 +1,4 @@
-//! The invoices of a day, and stocks that are too scarce to fill them all.
+//! A day's invoices, and stocks that are too scarce to fill them all.
 
 use std::{collections::BTreeMap, fmt::Write as _};
 
@@ -66,7 +66,7 @@ pub(super) struct Stock {
     pub(super) returned: i64,
     pub(super) has_write_off: bool,
     demand: i64,
-    /// The most that one invoice takes.
+    /// The largest quantity that a single invoice needs.
     invoice_max: i64,
 }
 

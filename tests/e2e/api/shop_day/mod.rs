@@ -1,6 +1,6 @@
-//! Replays a shop's day with scarce stocks while leaders are killed, and compares the result with its own calculation.
+//! Replays a shop's day with scarce stocks while leaders are killed, and checks the result against a model.
 //!
-//! The day is generated, unless `SHOP_DAY` has the absolute path of a CSV file, as described in docs/internals/reliability.md.
+//! The day is generated unless `SHOP_DAY` is the absolute path of a CSV file; see docs/internals/reliability.md.
 
 mod day;
 
@@ -18,12 +18,12 @@ use self::day::{Day, Invoice, Kind};
 const CLIENTS: usize = 8;
 const KILLS: usize = 4;
 
-/// What the shop knows after it has sent an invoice.
+/// What the shop knows after sending an invoice.
 #[derive(Debug)]
 enum Outcome {
-    /// With the numbers of its orders. A write-off has none.
+    /// Contains the order numbers. A write-off has none.
     Filled(Vec<usize>),
-    /// With the indexes of the lines that lacked units.
+    /// Contains the indexes of the lines with insufficient stock.
     Rejected(Vec<usize>),
 }
 
@@ -36,7 +36,7 @@ struct Shop {
 }
 
 impl Shop {
-    /// Repeats the request with the same key until it is decided.
+    /// Retries the request with the same key until the outcome is known.
     async fn post(&self, url: String, key: &str, body: Option<Value>) -> Result<Value> {
         let decided = wait_until(format!("{key} is decided"), || async {
             let mut request = self.client.post(&url).header("Idempotency-Key", key);
@@ -61,7 +61,7 @@ impl Shop {
         outcome.with_context(|| format!("invoice {}", invoice.id))
     }
 
-    /// Somebody counts one of the stocks before the sale, and finds nothing missing. That count arrives after the sale.
+    /// One stock is counted before the sale, with nothing missing. The count is submitted after the sale.
     async fn sale_during_count(&self, invoice: &Invoice) -> Result<Outcome> {
         let name = &invoice.lines[0].0;
         let read = self.client.get(format!("{}/stocks", self.frontend)).query(&[("prefix", &name[..]), ("limit", "1")]);
@@ -103,7 +103,7 @@ impl Shop {
             response = self.post(format!("{url}/change"), &format!("{id}-changed"), Some(change)).await?;
             ensure!(response["data"]["state"] == "held", "{response}");
             response = self.post(format!("{url}/confirm"), &format!("{id}-paid"), None).await?;
-            // A write-off has taken held units.
+            // A write-off consumed held units.
             if response["data"].is_null() {
                 self.post(format!("{url}/cancel"), &format!("{id}-refunded"), None).await?;
             }
@@ -157,7 +157,7 @@ impl Shop {
     }
 }
 
-/// Sends the invoices from concurrent clients, and kills and restarts the leader `kills` times meanwhile.
+/// Sends the invoices from concurrent clients while killing and restarting the leader `kills` times.
 async fn replay(
     cluster: &mut Cluster,
     shop: &Shop,
@@ -171,7 +171,7 @@ async fn replay(
         let mut responses = requests.buffer_unordered(CLIENTS).enumerate();
         while let Some((index, (invoice, outcome))) = responses.next().await {
             sent.push((invoice, outcome?));
-            // The requests of the other clients are in flight at this moment.
+            // The other clients have requests in flight.
             if index == part.len() / 3 {
                 cluster.kill(leader);
             }
@@ -201,7 +201,7 @@ async fn check_orders(shop: &Shop, sent: &[(Invoice, Outcome)]) -> Result<()> {
     Ok(())
 }
 
-/// Calculates quantities and positions from the invoices. Of the responses, it uses only whether they were rejections.
+/// Calculates quantities and positions from the invoices. Responses only determine which were rejected.
 async fn check_quantities(shop: &Shop, day: &Day, sent: &[(Invoice, Outcome)]) -> Result<()> {
     let mut left: BTreeMap<&str, i64> = day.stocks.iter().map(|(name, stock)| (&name[..], stock.listed())).collect();
     let mut accounts = BTreeMap::<&str, BTreeMap<&str, i64>>::new();
@@ -239,7 +239,7 @@ async fn check_quantities(shop: &Shop, day: &Day, sent: &[(Invoice, Outcome)]) -
     for (invoice, outcome) in sent {
         let Outcome::Rejected(indexes) = outcome else { continue };
         ensure!(!indexes.is_empty(), "the rejection of invoice {} names no line", invoice.id);
-        // A hold that fails after a write-off has kept units from others for a moment.
+        // A hold that fails after a write-off briefly kept units from other buyers.
         let was_held_in_vain = |name: &str| {
             let mut rejected = sent.iter().filter(|(_, outcome)| matches!(outcome, Outcome::Rejected(_)));
             rejected.any(|(other, _)| {
@@ -310,7 +310,7 @@ async fn no_invoice_is_half_filled_while_leaders_are_killed() -> Result<()> {
     }
     check_quantities(&shop, &day, &sent).await?;
 
-    // The longest invoices nearly always lack something. After a delivery of their lines, they must be filled too.
+    // The longest invoices are nearly always short of something. After restocking, they must be filled too.
     let mut deliveries = Vec::new();
     let mut repeated = Vec::new();
     for (sale, outcome) in &sent {

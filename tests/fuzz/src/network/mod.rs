@@ -194,7 +194,7 @@ pub(crate) fn peer_message_seeds() -> Vec<Vec<u8>> {
     let responses: Vec<Vec<u8>> = responses().iter().map(codec::encode).collect();
     let stream = |records: &[Vec<u8>]| [vec![7], records.iter().flat_map(|record| framed(record)).collect()].concat();
     let mut seeds = vec![with_selector(0, &stream(&requests)), with_selector(1, &stream(&responses))];
-    // A length without its bytes must not reserve memory for the whole frame.
+    // A length prefix alone must not allocate memory for the whole frame.
     let longest = u32::try_from(FRAME_BYTES_MAX).expect("fits the length field").to_be_bytes();
     seeds.push(with_selector(0, &[&stream(&requests[..1])[..], &longest].concat()));
     let singles = [(2, requests), (3, responses)];

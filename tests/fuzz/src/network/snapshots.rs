@@ -53,7 +53,7 @@ pub(crate) fn snapshots(bytes: &[u8]) -> bool {
     succeeded
 }
 
-/// Decodes calls, each after its length in two bytes.
+/// Decodes calls, each with a two-byte length prefix.
 fn calls(mut bytes: &[u8]) -> Vec<ToPeer> {
     let mut calls = Vec::new();
     while let Some((length, rest)) = bytes.split_first_chunk::<2>()
@@ -90,7 +90,7 @@ fn receive(calls: Vec<ToPeer>) -> io::Result<()> {
             _ => break,
         }
     }
-    Err(io::Error::other("a transfer without an end"))
+    Err(io::Error::other("an unfinished transfer"))
 }
 
 /// Checks that the directory has exactly the files of the manifest, with their sizes and checksums.

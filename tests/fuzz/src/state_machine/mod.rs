@@ -38,7 +38,7 @@ trait Replica {
     fn new() -> Self;
     fn apply(&mut self, entries: &[&Entry]) -> Vec<Vec<Decision>>;
     fn snapshot(&self) -> Self::Snapshot;
-    /// Replaces the state by a snapshot that ends at `last`.
+    /// Replaces the state with a snapshot that ends at `last`.
     fn install(&mut self, snapshot: &Self::Snapshot, last: Option<LogId>);
     /// Discards the state in memory and loads the stored state.
     fn restart(&mut self);
@@ -86,7 +86,7 @@ struct Logged {
 struct Pair<R: Replica> {
     log: Vec<Logged>,
     model: Model,
-    /// Applies each entry at once.
+    /// Applies each entry immediately.
     leader: R,
     follower: R,
     /// How many entries the follower has applied.
@@ -100,7 +100,7 @@ impl<R: Replica> Pair<R> {
         let log = Vec::new();
         let model = Model::default();
         let mut pair = Self { log, model, leader: R::new(), follower: R::new(), followed: 0, snapshot: None };
-        // Every log begins with a membership entry.
+        // Every log starts with a membership entry.
         pair.entry(Payload::Members);
         pair
     }
@@ -131,7 +131,7 @@ impl<R: Replica> Pair<R> {
         self.log.push(logged);
     }
 
-    /// The follower applies the next entries together.
+    /// The follower applies the next entries as one batch.
     fn follow(&mut self, entries: usize) {
         let end = self.log.len().min(self.followed + entries);
         apply(&mut self.follower, &self.log[self.followed..end]);

@@ -18,9 +18,9 @@ const ITEMS_MAX: usize = 6;
 /// Trades in a large command. A few such commands reach the order number at which a digest is stored.
 const LARGE_COMMAND_TRADES: usize = 400;
 const LARGE_COMMANDS_MAX: usize = 3;
-/// Large commands are slow, so only runs that begin with this byte have them.
+/// Large commands are slow, so only runs that start with this byte have them.
 const LARGE_COMMANDS_BYTE: u8 = 255;
-/// Runs that begin with this byte get their commands from [`Shop`].
+/// Runs that start with this byte get their commands from [`Shop`].
 const SHOP_BYTE: u8 = 251;
 /// Keys of small commands.
 const KEYS: usize = 24;
@@ -42,7 +42,7 @@ pub(super) enum Role {
 #[derive(Debug)]
 pub(super) enum Step {
     Entry(Payload),
-    /// The follower applies this many entries together.
+    /// The follower applies this many entries as one batch.
     Follow(usize),
     /// The leader builds a snapshot.
     Build,
@@ -109,7 +109,7 @@ fn numbered(number: usize) -> IdempotencyKey {
     } else if number.is_multiple_of(2) {
         format!("k{number}")
     } else {
-        // These begin like a UUIDv7, and several have the same timestamp.
+        // These start like a UUIDv7, and several have the same timestamp.
         format!("{:08}-0000-7{number}", number % 3)
     };
     text.parse().expect("a valid key")

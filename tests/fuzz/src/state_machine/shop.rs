@@ -15,11 +15,11 @@ use bazaar_shop::{
 use crate::samples::{key, name};
 
 const YEAR_MS: i64 = 365 * 86_400_000;
-/// Steps of the clock, many of them next to a deadline or to the largest step back that holds survive.
+/// Clock steps, many of them near a deadline or the largest step back that holds survive.
 const STEPS_MS: [i64; 12] = [1, 999, 1_000, 1_000, 1_001, -1, -1_000, 60_000, -60_000, -60_001, YEAR_MS, -YEAR_MS];
 /// Three such holds are too many for one sweep.
 const LARGE_HOLD_LINES: usize = 256;
-/// Rows have keys of an account and a name. These would be confused if the keys did not keep the two apart.
+/// Row keys combine an account and a name. These would collide if the two were not delimited.
 const NAMES: [&str; 3] = ["B", "AB", "B:23456789012345678901234567890123456789012345678901234567890123"];
 const ACCOUNTS: [&str; 2] = ["a", "aA"];
 
@@ -29,7 +29,7 @@ pub(super) fn accounts() -> [AccountId; 2] {
 
 #[derive(Default)]
 pub(super) struct Shop {
-    /// Tells which baskets, orders and versions exist.
+    /// Tracks which baskets, orders and versions exist.
     model: Model,
     sent: Vec<Operation>,
     elapsed_ms: i64,
@@ -182,7 +182,7 @@ impl Shop {
     }
 }
 
-/// A value in one of `cases` cases.
+/// A value with probability 1 in `cases`.
 fn sometimes<T>(
     u: &mut Unstructured<'_>,
     cases: u8,

@@ -39,7 +39,7 @@ impl Stored {
         query.decode_output(&result).expect("a result can be decoded")
     }
 
-    /// Follows the pages of a search to their end.
+    /// Fetches all pages of a search.
     fn find_all(&self, mut query: FindOrders) -> Vec<ReadOrder> {
         let mut orders = Vec::new();
         loop {

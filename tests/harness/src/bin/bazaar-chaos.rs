@@ -32,7 +32,7 @@ struct Arguments {
     /// How long to run, in minutes.
     #[arg(long, default_value_t = 1.0)]
     minutes: f64,
-    /// Seed that selects the faults. Each round of three minutes uses the next one.
+    /// Seed that selects the faults. Each three-minute round uses the next one.
     #[arg(long, default_value_t = 1)]
     seed: u64,
     /// Only these kinds of faults, separated by commas.
@@ -41,12 +41,12 @@ struct Arguments {
     /// Number of frontends.
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u16).range(1..=i64::from(FRONTENDS_MAX)))]
     frontends: u16,
-    /// Directory with the binaries to test [default: that of this binary].
+    /// Directory with the binaries to test [default: this binary's directory].
     #[arg(long, value_parser = |directory: &str| std::fs::canonicalize(directory))]
     programs: Option<PathBuf>,
 }
 
-// One thread for the clients, like in the tests (`tests/e2e/chaos.rs`).
+// One thread for the clients, as in the tests (`tests/e2e/chaos.rs`).
 #[tokio::main(worker_threads = 1)]
 async fn main() -> ExitCode {
     exit_code(run(output::arguments()).await)

@@ -21,7 +21,7 @@ pub enum Check {
     Status,
     /// A replica kept running after a failed sync.
     FailedSync,
-    /// A process exited by itself, or with an error after SIGTERM.
+    /// A process exited unexpectedly, or with an error after SIGTERM.
     Exits,
     /// A process panicked.
     Panics,
@@ -33,7 +33,7 @@ impl Check {
         matches!(self, Self::Answers | Self::Linearizability | Self::Orders)
     }
 
-    /// An error of this check.
+    /// Creates an error for this check.
     pub(crate) fn failed(self, message: String) -> anyhow::Error {
         anyhow!(message).context(self)
     }
@@ -52,9 +52,9 @@ impl fmt::Display for Check {
             Self::Orders => "orders on the replicas",
             Self::Recovery => "recovery",
             Self::Speed => "speed",
-            Self::Status => "promise of the status",
+            Self::Status => "fault tolerance reported by the status",
             Self::FailedSync => "exit after a failed sync",
-            Self::Exits => "exit of processes",
+            Self::Exits => "process exits",
             Self::Panics => "panics",
         })
     }

@@ -24,7 +24,7 @@ use crate::{
 
 /// How long a replica runs with a full disk.
 const FULL_FOR: Duration = Duration::from_secs(2);
-/// In the log of a replica that has found its disk full, and of one whose write has failed for that reason.
+/// Logged when a replica detects a full disk, and when a write fails because of one.
 const DISK_WARNING: &str = "are free on the disk";
 const NO_SPACE: &str = "No space left on device";
 /// How long a disk is slow, and the delays of each sync.
@@ -45,7 +45,7 @@ impl Chaos {
         let ballast = self.small_disk.as_ref().context("no replica has a small disk")?.fill()?;
         let name = Name::Replica(SMALL_DISK_REPLICA);
         sleep(FULL_FOR).await;
-        // Usually it warns and lives on its reserve. But a write can fail before it has looked at the disk.
+        // Usually it warns and uses its reserve. But a write can fail before it checks the free space.
         let noticed = wait_until(format!("{name} notices that its disk is full"), || async {
             let output = self.cluster.process(name).ok()?.output();
             (output.contains(DISK_WARNING) || output.contains(NO_SPACE)).then_some(())
@@ -71,13 +71,13 @@ impl Chaos {
         Ok(format!("replica {id}"))
     }
 
-    /// Waits until a replica exits by itself; returns its last error message.
+    /// Waits until a replica exits; returns its last error message.
     async fn exit_error(&mut self, id: u64) -> Result<String> {
         let ended = self.cluster.wait_exit(Name::Replica(id));
         let (code, mut errors) = self.traffic.fail_fast(ended).await?;
         let last = errors
             .pop()
-            .with_context(|| format!("replica {id} exited with code {code} and without an error message"))?;
+            .with_context(|| format!("replica {id} exited with code {code} but without an error message"))?;
         ensure!(code != 0, "replica {id} exited with code 0 after the error: {last}");
         Ok(last)
     }
@@ -116,7 +116,7 @@ impl Chaos {
         for name in names {
             all += self.cut_power(name)?;
         }
-        // Replicas sync what they apply only now and then.
+        // Replicas fsync applied state only periodically.
         happened(all.bytes > 0, || "everything was synced".into())?;
         self.start_all()?;
         Ok(format!("lost {all}{before}"))
@@ -170,7 +170,7 @@ impl Chaos {
         // Corruption in an unused file may remain, and the next fault must not add to it.
         self.replace(id).await?;
         let file = file.strip_prefix(self.cluster.directory())?.display().to_string();
-        Ok(format!("bit {bit} of byte {place} of {file}: {after}"))
+        Ok(format!("bit {bit} of byte {place} in {file}: {after}"))
     }
 
     /// Checks that a replica becomes a spare again without an operator. Returns a text for the report.

@@ -24,21 +24,21 @@ macro_rules! faults {
 }
 
 faults! {
-    /// Kills a process with SIGKILL and starts it again.
+    /// Kills a process with SIGKILL and restarts it.
     Kill = "kill",
-    /// Stops a process with SIGTERM and starts it again.
+    /// Stops a process with SIGTERM and restarts it.
     Stop = "stop",
     /// Kills all processes at once.
     KillAll = "kill-all",
     /// Stops all processes at once.
     StopAll = "stop-all",
-    /// Restarts all processes one after the other.
+    /// Performs a rolling restart of all processes.
     RollingRestart = "rolling-restart",
     /// Suspends a process with SIGSTOP, often until its leases have expired.
     Freeze = "freeze",
-    /// Splits the network in two. One side has two replicas.
+    /// Partitions the network in two. One side has two replicas.
     Halves = "halves",
-    /// Cuts the leader off from all other processes.
+    /// Isolates the leader from all other processes.
     LeaderAlone = "leader-alone",
     /// Cuts the link between two processes in one direction.
     OneWay = "one-way",
@@ -56,7 +56,7 @@ faults! {
     Narrow = "narrow",
     /// Drops the large packets of a process.
     SmallMtu = "small-mtu",
-    /// Drops the packets of a process in every other second.
+    /// Drops a process's packets every other second.
     Flapping = "flapping",
     /// Drops some of the packets that a host sends or receives.
     Loss = "loss",
@@ -64,17 +64,17 @@ faults! {
     Delay = "delay",
     /// Resets connections.
     Reset = "reset",
-    /// Closes connections in one direction.
+    /// Half-closes connections.
     HalfClose = "half-close",
-    /// Sends everything that went over a connection again later.
+    /// Replays a connection's traffic later.
     Replay = "replay",
     /// Disconnects clients after they have sent a request, and delivers the request later.
     Hold = "hold",
     /// Fills a replica's disk.
     DiskFull = "disk-full",
-    /// Makes a replica's syncs fail.
+    /// Makes a replica's fsyncs fail.
     FailingSync = "failing-sync",
-    /// Slows down a replica's syncs.
+    /// Slows down a replica's fsyncs.
     SlowSync = "slow-sync",
     /// Cuts a process's power, so that everything it has not synced is lost.
     PowerLoss = "power-loss",

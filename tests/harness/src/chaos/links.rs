@@ -1,4 +1,4 @@
-//! Networks that are cut, lossy or slow, and disturbed connections.
+//! Network partitions, packet loss, latency and connection faults.
 
 use std::{collections::BTreeMap, fmt::Write as _, net::IpAddr, time::Duration};
 
@@ -150,7 +150,8 @@ impl Chaos {
         self.partition(&[frontend], &[Name::Catalog]).await
     }
 
-    /// Gives all links of one process a fault. If it is the only fault, the clients of the others must keep their speed.
+    /// Injects a fault on all of one process's links. If it is the only fault, the others' clients must keep their
+    /// throughput.
     pub(super) async fn disturb_links(&mut self, fault: LinkFault) -> Result<String> {
         let victim = self.pick_process().await?;
         let direction = self.pick(&[Direction::Out, Direction::In, Direction::Both]);
@@ -166,7 +167,7 @@ impl Chaos {
         } else if self.second_fault.is_some() {
             self.sustain(time).await?;
         } else {
-            // The promise of the status is not tested: some of these faults show only once an idle link is needed.
+            // The reported fault tolerance is not tested: some of these faults show only once an idle link is needed.
             tokio::time::sleep(time).await;
         }
         let counts = self.heal_after_effect(|counts| counts.bytes > 0).await?;

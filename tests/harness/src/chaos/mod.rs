@@ -46,7 +46,7 @@ const LOOKUPS_EVERY: u64 = 3;
 /// Size of the disk that is filled, and the replica that uses it.
 const SMALL_DISK_MIB: u64 = 512;
 const SMALL_DISK_REPLICA: u64 = 1;
-/// In the log of a process with a panic.
+/// What a process logs when it panics.
 const PANICKED: &str = "panicked at";
 
 /// Frequent snapshots and a short log, so that restarted replicas need a snapshot.
@@ -67,7 +67,7 @@ pub struct Chaos {
     rng: StdRng,
     report: Report,
     started: Instant,
-    /// A second fault to inject while the next one lasts.
+    /// A second fault to inject during the next one.
     second_fault: Option<SecondFault>,
     /// Describes the second fault after it was injected.
     second_evidence: String,
@@ -79,7 +79,7 @@ pub struct Chaos {
     recovery: Recovery,
     /// Requests that may arrive after their fault has ended.
     late_deliveries: LateDeliveries,
-    /// The throughput before the first fault, if speed is judged.
+    /// The throughput before the first fault, if performance is checked.
     healthy_rates: Option<Rates>,
 }
 
@@ -270,7 +270,7 @@ impl Chaos {
         Ok(self.pick(&followers))
     }
 
-    /// Returns the leader in half of the cases.
+    /// Returns the leader half the time.
     async fn pick_replica(&mut self) -> Result<u64> {
         if self.rng.random_bool(0.5) { self.leader().await } else { self.pick_follower().await }
     }

@@ -9,7 +9,7 @@ use tokio::time::sleep;
 use super::Chaos;
 use crate::Name;
 
-/// One of this many faults is accompanied by a second one. Of the others, as many test the promise of the status.
+/// One in this many faults overlaps with a second one. The same share of the rest tests the reported fault tolerance.
 const ONE_IN: u32 = 3;
 
 #[derive(Debug, Clone, Copy)]
@@ -29,7 +29,7 @@ impl Chaos {
         Ok(Some(SecondFault { victim: self.pick_process().await?, is_killed }))
     }
 
-    /// Waits while a fault lasts, and injects the second fault meanwhile.
+    /// Waits for a fault's duration, injecting the second fault meanwhile.
     pub(super) async fn sustain(&mut self, time: Duration) -> Result<()> {
         let Some(SecondFault { victim, is_killed }) = self.second_fault.take() else {
             sleep(time).await;

@@ -9,9 +9,9 @@ use tokio::time::sleep;
 use super::{Chaos, Check, happened};
 use crate::{Name, wait_until};
 
-/// Pauses below and above the length of a lease.
+/// Pauses shorter and longer than a lease.
 const PAUSES_MS: [u64; 4] = [50, 300, 800, 1_500];
-/// One of this many suspensions is long.
+/// One in this many suspensions is long.
 const LONG_ONE_IN: u32 = 8;
 const LONG_MS: [u64; 3] = [5_000, 15_000, 30_000];
 /// In `/proc/PID/stat`.

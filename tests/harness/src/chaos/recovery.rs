@@ -10,7 +10,7 @@ use anyhow::{Result, ensure};
 use super::{Chaos, Check, expect_recovery};
 use crate::{Name, wait_until};
 
-/// Limits for a new leader and for a new trade at every frontend, if speed is judged.
+/// Limits for a new leader and for a new trade at every frontend, if performance is checked.
 const LEADER_MAX: Duration = Duration::from_secs(5);
 pub(super) const TRADE_MAX: Duration = Duration::from_secs(10);
 
@@ -23,7 +23,7 @@ pub(super) struct Recovery {
 }
 
 impl Recovery {
-    /// The larger of both times each.
+    /// The maximum of each time.
     pub(super) fn max(self, other: Self) -> Self {
         Self { leader: self.leader.max(other.leader), trade: self.trade.max(other.trade) }
     }
@@ -81,7 +81,7 @@ impl Chaos {
     pub(crate) fn check_all_running(&mut self) -> Result<()> {
         for name in self.cluster.names() {
             let is_gone = self.cluster.has_exited(name)?;
-            ensure!(!is_gone, Check::Exits.failed(format!("{name} exited by itself")));
+            ensure!(!is_gone, Check::Exits.failed(format!("{name} exited unexpectedly")));
         }
         Ok(())
     }
@@ -96,7 +96,7 @@ impl Chaos {
         Ok(())
     }
 
-    /// Waits until the links work that were cut. If they never do, it was not the cut that stopped them.
+    /// Waits until the cut links work again. If they never do, the cut was not the cause.
     pub(super) async fn wait_links_restored(&mut self) -> Result<()> {
         let links = mem::take(&mut self.restored_links);
         self.wait_reachable(&links).await

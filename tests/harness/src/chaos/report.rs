@@ -8,11 +8,11 @@ use super::{Fault, recovery::Recovery};
 struct Line {
     count: u64,
     slowest: Recovery,
-    /// How the last fault showed its effect.
+    /// Evidence that the last fault had an effect.
     evidence: String,
 }
 
-/// Number and slowest recovery of each fault.
+/// Count and slowest recovery of each fault.
 #[derive(Debug, Default, Clone)]
 pub struct Report(BTreeMap<Fault, Line>);
 
@@ -30,7 +30,7 @@ impl Report {
         }
     }
 
-    /// The number of all faults.
+    /// The total number of faults.
     pub fn count(&self) -> u64 {
         self.0.values().map(|line| line.count).sum()
     }

@@ -13,7 +13,7 @@ const PROMISED_FOR: Duration = Duration::from_secs(5);
 const STATUS_EVERY: Duration = Duration::from_millis(500);
 
 impl Chaos {
-    /// Returns early if the status makes no promise. The killed replica is started again.
+    /// Returns early if the status reports no spare replica. The killed replica is restarted.
     pub(super) async fn check_spare(&mut self) -> Result<()> {
         let started = Instant::now();
         let mut last_order = 0;
@@ -23,7 +23,7 @@ impl Chaos {
             }
             sleep(STATUS_EVERY).await;
             if !self.cluster.status().await?.contains("can lose") {
-                self.second_evidence.push_str(", and the status promised no spare replica");
+                self.second_evidence.push_str(", and the status reported no spare replica");
                 return Ok(());
             }
         }
@@ -34,7 +34,7 @@ impl Chaos {
         }
         let victim = Name::Replica(self.pick(&REPLICAS));
         self.cluster.kill(victim);
-        // Let the responses arrive that were in flight.
+        // Let in-flight responses arrive.
         sleep(STATUS_EVERY).await;
         let before = self.traffic.last_order()?;
         let waiting_since = Instant::now();
@@ -46,7 +46,7 @@ impl Chaos {
             let pause = waiting_since.elapsed();
             ensure!(pause <= TRADE_MAX, Check::Status.failed(format!("no trade for {pause:.1?} without {victim}")));
         }
-        self.second_evidence.push_str(&format!(", and trades went on without {victim}, as the status promised"));
+        self.second_evidence.push_str(&format!(", and trades continued without {victim}, as the status predicted"));
         self.launch(victim)
     }
 }

@@ -58,15 +58,15 @@ impl fmt::Display for Name {
 /// The replicas that a cluster starts with.
 pub const REPLICAS: [u64; 3] = [1, 2, 3];
 const REPLICAS_MAX: u64 = 5;
-/// How long a command of the client may take: a workload reads back everything it did before it exits.
+/// The CLI command timeout: a workload reads back everything it did before it exits.
 const FINISH_MAX: Duration = Duration::from_secs(180);
 pub const FRONTENDS_MAX: u16 = 4;
 /// The initial quantity of each stock.
 pub const LISTED_QUANTITY: u64 = 1_000_000;
 pub const STOCKS: [&str; 10] = ["S0", "S1", "S2", "S3", "S4", "S5", "S6", "S7", "S8", "S9"];
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-/// Settings of `[raft]` for tests. With the product's defaults, a busy machine can make the leader look dead, and most
-/// tests assume that it stays. A killed leader is still replaced at once, because its connections close.
+/// `[raft]` settings for tests. With the product's defaults, a busy machine can make the leader look dead, and most
+/// tests assume a stable leader. A killed leader is still replaced immediately, because its connections close.
 ///
 /// A test overrides one of them with a line such as `raft.election_timeout_ms = 5000`.
 pub(crate) const PATIENT_TIMEOUTS: [(&str, u64); 2] = [("election_timeout_ms", 1_000), ("leader_silence_ms", 2_000)];
@@ -138,8 +138,8 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Starts a cluster in which each process has its own network namespace. It has the product's timeouts, because they
-    /// decide how it reacts to a fault of the network.
+    /// Starts a cluster in which each process has its own network namespace. It has the product's timeouts, because
+    /// they decide how it reacts to network faults.
     pub async fn start_on_network(frontends: u16, extra_config: &str) -> Result<Self> {
         let mut cluster = Self::prepare(extra_config)?.with_product_timeouts()?.with_frontends(frontends);
         cluster.create_network()?;
@@ -152,7 +152,7 @@ impl Cluster {
         Self { frontends, ..self }
     }
 
-    /// Uses the Raft timeouts that users get, in place of the longer ones for tests. On a busy machine, the leader can then
+    /// Uses the default Raft timeouts instead of the longer ones for tests. On a busy machine, the leader can then
     /// change at any time. Call it before any process starts.
     pub fn with_product_timeouts(mut self) -> Result<Self> {
         self.is_patient = false;
@@ -257,7 +257,7 @@ impl Cluster {
         format!("{host}:{}", self.ports.get(offset))
     }
 
-    /// All processes, in the order in which they start.
+    /// All processes, in startup order.
     pub fn names(&self) -> impl Iterator<Item = Name> + use<> {
         let frontends = (1..=self.frontends).map(Name::Frontend);
         REPLICAS.into_iter().map(Name::Replica).chain([Name::Catalog]).chain(frontends)
@@ -283,7 +283,7 @@ impl Cluster {
         self.directory().join(name.directory())
     }
 
-    /// The program and arguments of a process.
+    /// A process's binary and arguments.
     pub fn arguments(&self, name: Name, bootstrap: bool) -> (&'static str, Vec<String>) {
         let text = |path: PathBuf| path.to_string_lossy().into_owned();
         let mut arguments = vec!["--config".into(), text(self.config())];
@@ -317,12 +317,12 @@ impl Cluster {
         self.launch_wrapped(&[], name, bootstrap)
     }
 
-    /// Starts a process through another program, see [`Process::start_wrapped`].
+    /// Starts a process through a wrapper command, see [`Process::start_wrapped`].
     pub fn launch_wrapped(&mut self, wrapper: &[&str], name: Name, bootstrap: bool) -> Result<()> {
         let (binary, arguments) = self.arguments(name, bootstrap);
         let log = self.data(name).with_extension("log");
         let mut prefix = self.network.as_ref().map_or(vec![], |network| network.command_prefix(Self::host(name)));
-        // Several threads, as on the machines of users, however few cores this one has.
+        // Use several threads, as in production, however few cores this machine has.
         prefix.extend(["env", "BAZAAR_FRONTEND_THREADS=3"].map(String::from));
         prefix.extend(wrapper.iter().map(|word| (*word).to_owned()));
         prefix.push("env".into());
@@ -334,19 +334,19 @@ impl Cluster {
         Ok(())
     }
 
-    /// What [`Process::start`] needs to start a program.
+    /// What [`Process::start`] needs to start a binary.
     fn program(&self, name: &str) -> String {
         self.programs.as_ref().map_or(name.into(), |directory| directory.join(name).to_string_lossy().into_owned())
     }
 
     pub fn has_exited(&mut self, name: Name) -> Result<bool> {
-        let process = self.processes.get_mut(&name).with_context(|| format!("{name} does not run"))?;
+        let process = self.processes.get_mut(&name).with_context(|| format!("{name} is not running"))?;
         Ok(process.try_wait()?.is_some())
     }
 
-    /// Waits until a process exits by itself. Returns its exit code and the lines that start with `error: `.
+    /// Waits until a process exits. Returns its exit code and the lines that start with `error: `.
     pub async fn wait_exit(&mut self, name: Name) -> Result<(i32, Vec<String>)> {
-        let process = self.processes.get_mut(&name).with_context(|| format!("{name} does not run"))?;
+        let process = self.processes.get_mut(&name).with_context(|| format!("{name} is not running"))?;
         let status = process.wait(WAIT_MAX).await.with_context(|| format!("waiting for {name}"))?;
         let output = process.output();
         self.processes.remove(&name);
@@ -354,9 +354,9 @@ impl Cluster {
         Ok((code, output.lines().filter(|line| line.starts_with("error: ")).map(str::to_owned).collect()))
     }
 
-    /// Starts a process again and waits until it is ready.
+    /// Restarts a process and waits until it is ready.
     pub async fn restart(&mut self, name: Name) -> Result<()> {
-        // If the process still ran, the new one could find its ports in use.
+        // If the process were still running, the new one could find its ports in use.
         self.kill(name);
         self.launch(name, false)?;
         self.wait_ready(name).await
@@ -369,7 +369,7 @@ impl Cluster {
 
     /// Sends SIGTERM and waits for exit code 0.
     pub async fn stop(&mut self, name: Name) -> Result<()> {
-        let process = self.processes.remove(&name).with_context(|| format!("{name} does not run"))?;
+        let process = self.processes.remove(&name).with_context(|| format!("{name} is not running"))?;
         process.signal("TERM")?;
         wait_success(process).await.map(drop)
     }
@@ -388,7 +388,7 @@ impl Cluster {
     }
 
     pub fn process(&self, name: Name) -> Result<&Process> {
-        self.processes.get(&name).with_context(|| format!("{name} does not run"))
+        self.processes.get(&name).with_context(|| format!("{name} is not running"))
     }
 
     /// URL of the listener that serves `/readyz`.
@@ -458,17 +458,17 @@ impl Cluster {
         self.url_of(Name::Frontend(1))
     }
 
-    /// Waits until `/readyz` returns 200. Fails at once if the process exits.
+    /// Waits until `/readyz` returns 200. Fails immediately if the process exits.
     pub async fn wait_ready(&mut self, name: Name) -> Result<()> {
         self.wait_probe(name, "readyz?trading=true").await
     }
 
-    /// Waits until `/livez` returns 200. Fails at once if the process exits.
+    /// Waits until `/livez` returns 200. Fails immediately if the process exits.
     pub async fn wait_alive(&mut self, name: Name) -> Result<()> {
         self.wait_probe(name, "livez").await
     }
 
-    /// Waits until the log of a process has this text, and returns the log. A line can appear later than its cause.
+    /// Waits until a process's log contains this text, and returns the log. A line can appear later than its cause.
     pub async fn wait_logged(&self, name: Name, text: &str) -> Result<String> {
         let process = self.process(name)?;
         let has_text = || async { Some(process.output()).filter(|log| log.contains(text)) };

@@ -1,4 +1,4 @@
-//! HTTP requests and client commands.
+//! HTTP requests and CLI commands.
 
 use std::{
     path::Path,
@@ -23,7 +23,7 @@ use crate::{
     wait_until,
 };
 
-/// Pause between two runs of `bazaar status`, which are processes.
+/// The polling interval for `bazaar status`, which spawns a process each time.
 const STATUS_PAUSE: Duration = Duration::from_millis(100);
 
 impl Cluster {
@@ -52,7 +52,7 @@ impl Cluster {
         }
     }
 
-    /// Waits until a replica has read all its files without finding corruption. It may be repaired on the way.
+    /// Waits until a replica has read all its files without finding corruption. It may be repaired meanwhile.
     pub async fn wait_scrubbed(&self, id: u64) -> Result<()> {
         wait_until(format!("replica {id} has checked its files"), || async {
             self.process(Name::Replica(id)).ok()?.output().contains("their checksums are correct").then_some(())
@@ -110,9 +110,9 @@ impl Cluster {
         .map(drop)
     }
 
-    /// Waits until a replica leads and accepts trades; returns its id.
+    /// Waits until a leader accepts trades; returns its id.
     pub async fn leader(&self) -> Result<u64> {
-        wait_until("a replica leads", || async {
+        wait_until("a leader is elected", || async {
             for id in self.running_replicas() {
                 let health = self.get(&format!("{}/health", self.url_of(Name::Replica(id)))).await;
                 if let Ok((StatusCode::OK, health)) = health
@@ -127,13 +127,13 @@ impl Cluster {
         .await
     }
 
-    /// Waits for a leader. Returns it, and the replicas of [`REPLICAS`] that do not lead.
+    /// Waits for a leader. Returns it, and the other [`REPLICAS`].
     pub async fn leader_and_followers(&self) -> Result<(u64, Vec<u64>)> {
         let leader = self.leader().await?;
         Ok((leader, REPLICAS.into_iter().filter(|id| *id != leader).collect()))
     }
 
-    /// A replica that does not lead.
+    /// A replica other than the leader.
     pub async fn follower(&self) -> Result<u64> {
         let (_, followers) = self.leader_and_followers().await?;
         Ok(followers[0])
@@ -163,7 +163,7 @@ impl Cluster {
         let mut after = 0;
         loop {
             let url = format!("{}/orders?after={after}&limit=1000", self.url());
-            // The frontend refuses the request during an election.
+            // The frontend rejects the request during an election.
             let page = wait_until(format!("{url} answers 200"), || async {
                 let (status, page) = self.get(&url).await.ok()?;
                 (status == StatusCode::OK).then_some(page)
@@ -181,7 +181,7 @@ impl Cluster {
         &self.client
     }
 
-    /// Starts a command of the client `bazaar`. Its output goes to the file `output` in the cluster's directory.
+    /// Starts a `bazaar` CLI command. Its output goes to the file `output` in the cluster's directory.
     pub fn start_bazaar(&self, output: &str, arguments: &[&str]) -> Result<Process> {
         let config = self.config();
         let url = self.url();
@@ -190,12 +190,12 @@ impl Cluster {
         Process::start(&self.program("bazaar"), common.iter().chain(arguments), &self.directory().join(output))
     }
 
-    /// Runs a command of the client, which must succeed; returns its output.
+    /// Runs a CLI command, which must succeed; returns its output.
     pub async fn run_bazaar(&self, output: &str, arguments: &[&str]) -> Result<String> {
         wait_success(self.start_bazaar(output, arguments)?).await
     }
 
-    /// Runs a command of the client, which must exit with this code and give this reason.
+    /// Runs a CLI command, which must exit with this code and give this reason.
     pub async fn run_refused(&self, arguments: &[&str], code: i32, reason: &str) -> Result<()> {
         // A process appends to its file, and the reason must not come from an earlier command.
         std::fs::write(self.directory().join("refused"), "")?;
@@ -214,10 +214,10 @@ impl Cluster {
         loop {
             let response = self.client.get(&url).send().await?;
             let status = response.status();
-            ensure!(!status.is_success(), "replica {id} sends a backup");
+            ensure!(!status.is_success(), "replica {id} sent a backup");
             let Err(other) = check_error(&(status, response.json().await?), kind, reason) else { return Ok(()) };
             if status != StatusCode::SERVICE_UNAVAILABLE || Instant::now() > deadline {
-                return Err(other.context(format!("replica {id} refuses a backup for another reason")));
+                return Err(other.context(format!("replica {id} rejected the backup for a different reason")));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }

@@ -16,7 +16,7 @@ impl Cluster {
                 ["restore", &backup.to_string_lossy(), "--data", &data.to_string_lossy(), "--discard-orders", cluster];
             self.run_json("restore", &arguments).await
         };
-        // If a process still knows the old cluster, the refusal says which id needs the consent.
+        // If a process still knows the old cluster, the error says which id to confirm.
         let restored = match restore("unknown").await {
             Ok(restored) => restored,
             Err(error) => {

@@ -25,7 +25,7 @@ impl SmallDisk {
         Ok(Self(directory.to_owned()))
     }
 
-    /// Writes a file that takes all the space that is free now. A replica gives up its reserve when it notices that. Writing
+    /// Writes a file that fills the currently free space. A replica releases its reserve when it notices that. Writing
     /// until the disk is full would take the reserve too, but only on a slow machine.
     pub fn fill(&self) -> Result<Ballast> {
         let path = self.0.join("incoming").join("ballast");
@@ -57,7 +57,7 @@ impl Drop for Ballast {
     }
 }
 
-/// Copies a directory with everything in it.
+/// Copies a directory recursively.
 pub fn copy_directory(from: &Path, to: &Path) -> Result<()> {
     ensure!(Command::new("cp").arg("-a").args([from, to]).status()?.success(), "cannot copy {}", from.display());
     Ok(())

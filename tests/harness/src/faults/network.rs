@@ -36,7 +36,7 @@ const SUBNETS_TRIED: usize = 64;
 /// Counts the networks of this process, to give each a unique name.
 static CREATED: AtomicUsize = AtomicUsize::new(0);
 
-/// A host; the number is the last one of its IP address, 1 to 253.
+/// A host; the number is the last octet of its IP address, 1 to 253.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Host(pub u8);
 
@@ -51,7 +51,7 @@ pub enum Direction {
 /// Hosts that reach each other and the test. Dropping it removes them.
 ///
 /// The packets of a faulty link pass through the [`shaper`]. It drops them silently, as a real network does. With an
-/// unreachable route or a packet filter, the sender's system calls would fail at once.
+/// unreachable route or a packet filter, the sender's system calls would fail immediately.
 #[derive(Debug)]
 pub struct Network {
     /// Prefix of the names of all namespaces.
@@ -72,7 +72,7 @@ impl Network {
         let number = CREATED.fetch_add(1, Ordering::Relaxed);
         let subnet = free_subnet(number)?;
         let name = format!("{NAMESPACE_PREFIX}{}-{number}", id());
-        // From here on, dropping the network removes what exists of it.
+        // From here on, dropping the network cleans up a partial setup.
         let mut network = Self { name, subnet, hosts: hosts.to_vec(), has_own_link: false, shaper: OnceLock::new() };
         network.create_first_link().context("cannot create a network namespace with a link")?;
         network.create_bridge()?;
@@ -154,7 +154,7 @@ impl Network {
         Ipv4Addr::new(a, b, c, host.0)
     }
 
-    /// The command that runs a program on a host, for [`crate::process::Process::start_wrapped`].
+    /// The command that runs a binary on a host, for [`crate::process::Process::start_wrapped`].
     pub fn command_prefix(&self, host: Host) -> Vec<String> {
         ["ip", "netns", "exec"].map(str::to_owned).into_iter().chain([self.namespace(host)]).collect()
     }
@@ -174,12 +174,12 @@ impl Network {
         self.disturb_all(name, Direction::Both, LinkFault::Silent)
     }
 
-    /// Gives all links of a process a fault, except its link to the test.
+    /// Injects a fault on all of a process's links, except the one to the test.
     pub fn disturb_all(&self, name: Name, direction: Direction, fault: LinkFault) -> Result<()> {
         self.disturb_hosts(&[Cluster::host(name)], direction, &self.hosts, fault)
     }
 
-    /// Gives each link between two groups of processes a fault, in place of the one it had. Open connections are affected too.
+    /// Sets or replaces the fault on each link between two groups of processes. Open connections are affected too.
     pub fn disturb(&self, these: &[Name], direction: Direction, those: &[Name], fault: LinkFault) -> Result<()> {
         let hosts = |names: &[Name]| names.iter().copied().map(Cluster::host).collect::<Vec<_>>();
         self.disturb_hosts(&hosts(these), direction, &hosts(those), fault)
@@ -232,7 +232,8 @@ impl Network {
         all.iter().try_for_each(|from| self.route(*from, &all, |to| to.0))
     }
 
-    /// Replaces a host's packet filter (nftables). `chains` are the chains of one table; an empty text removes the filter.
+    /// Replaces a host's packet filter (nftables). `chains` are the chains of one table; an empty string removes the
+    /// filter.
     pub fn filter(&self, host: Host, chains: &str) -> Result<()> {
         let table = if chains.is_empty() { String::new() } else { format!("table ip chaos {{\n{chains}\n}}\n") };
         // Deleting fails if there is no table, so it is added first.
@@ -307,7 +308,8 @@ fn run(program: &str, words: &[String], lines: &str) -> Result<String> {
         .stderr(Stdio::piped())
         .spawn()
         .with_context(|| format!("cannot start {program}"))?;
-    // The input fits into the pipe's buffer, so this does not block. If the program has exited, its own error is more useful.
+    // The input fits into the pipe's buffer, so this does not block. If the command has exited, its own error is more
+    // useful.
     let _ = child.stdin.take().context("stdin is not piped")?.write_all(lines.as_bytes());
     let output = child.wait_with_output()?;
     let errors = String::from_utf8_lossy(&output.stderr);
@@ -315,7 +317,7 @@ fn run(program: &str, words: &[String], lines: &str) -> Result<String> {
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// Checks what all kinds of faults need, so that a long run fails at its start and not at the first such fault.
+/// Checks the prerequisites of all faults up front, so that a long run fails fast.
 fn check_machine() -> Result<()> {
     ensure!(geteuid().is_root(), "this needs root");
     program("ip").context("ip not found (Debian: iproute2)")?;

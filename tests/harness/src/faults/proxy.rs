@@ -19,14 +19,14 @@ use tokio::{
 };
 use tokio_util::task::TaskTracker;
 
-/// Most bytes of a connection that are stored to be sent again.
+/// Maximum bytes buffered per connection for replay.
 const STORED_MAX: usize = 256 * 1024;
 const CHUNK_BYTES: usize = 16 * 1024;
 /// After this pause the client is assumed to have sent a complete request and to wait for the response.
 const REQUEST_END_PAUSE: Duration = Duration::from_millis(20);
-/// How long responses to requests that are delivered late are read and discarded.
+/// How long responses to delayed requests are read and discarded.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
-/// Limit for a late delivery, from the moment at which its client was disconnected.
+/// The timeout for a late delivery, measured from the client's disconnection.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,7 +35,7 @@ pub enum ProxyFault {
     Reset(Duration),
     /// Closes the direction to the client after this time. What the client sends still arrives.
     HalfClose(Duration),
-    /// After this time, sends everything that the client has sent again, over a new connection.
+    /// After this time, replays everything the client sent over a new connection.
     Replay(Duration),
     /// After the first response, takes what the client sends, disconnects the client, and delivers it to the server
     /// after this time.
@@ -140,7 +140,7 @@ impl Forwarder {
 
     async fn reset(self, mut client: TcpStream, after: Duration) -> Result<()> {
         let mut server = self.server().await?;
-        // The outer error is the timeout, the inner one a connection that has ended by itself.
+        // The outer error is the timeout, the inner one a connection that closed first.
         if timeout(after, copy_bidirectional(&mut client, &mut server)).await.is_err() {
             self.count();
         }
@@ -329,7 +329,7 @@ mod tests {
         let (proxy, mut received) = proxy_with(ProxyFault::Hold(SOON)).await?;
         let mut client = TcpStream::connect(proxy.address).await?;
         client.write_all(b"a").await?;
-        ensure!(client.read_u8().await? == b'a', "the first answer is passed on");
+        ensure!(client.read_u8().await? == b'a', "the first response is forwarded");
         client.write_all(b"bc").await?;
         ensure!(client.read_u8().await.is_err() && received.try_recv().is_err());
         drop(proxy);

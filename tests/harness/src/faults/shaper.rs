@@ -26,7 +26,7 @@ const PACKET: usize = 14;
 const TO_IP: usize = PACKET + 19;
 /// The device has no offloads, so the kernel splits larger segments first.
 const FRAME_BYTES_MAX: usize = PACKET + 1_500;
-/// A narrow link drops packets that would wait longer, like a router whose buffer is full.
+/// A throttled link drops packets that would wait longer, like a router whose buffer is full.
 const QUEUE_TIME_MAX: Duration = Duration::from_millis(500);
 /// A packet that is held this long counts as affected.
 const NOTICEABLE: Duration = Duration::from_millis(100);
@@ -44,7 +44,7 @@ pub enum LinkFault {
     Narrow { kbit_per_s: u64 },
     /// Larger IP packets are dropped, and no ICMP message tells the sender.
     SmallMtu { bytes: usize },
-    /// The link is silent for this time, then works for the same time, and so on.
+    /// The link flaps: down for this long, then up for as long.
     Flapping(Duration),
 }
 
@@ -72,7 +72,7 @@ pub struct LinkCounts {
 struct Link {
     fault: LinkFault,
     since: Instant,
-    /// When a narrow link has sent all that it has queued.
+    /// When a throttled link's queue will be drained.
     idle_at: Instant,
 }
 
@@ -98,7 +98,7 @@ impl Link {
 /// The faulty links of a network.
 #[derive(Debug, Default)]
 pub(super) struct Shaper {
-    /// By the numbers of sender and receiver.
+    /// Keyed by sender and receiver number.
     links: BTreeMap<(u8, u8), Link>,
     pub(super) counts: LinkCounts,
 }

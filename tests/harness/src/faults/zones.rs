@@ -27,7 +27,7 @@ const PACKET_BYTES_MAX: usize = 9_000;
 /// Unless this process runs as root in a new network namespace, so that nobody else is affected.
 pub fn separate(round_trip: Duration) -> Result<()> {
     let is_new = ip_output(&["link", "show", "up"], "")?.trim().is_empty();
-    ensure!(is_new, "cannot delay packets: this network is in use; start the program with 'unshare --net'");
+    ensure!(is_new, "cannot delay packets: this network is in use; run under 'unshare --net'");
     let device = Arc::new(Iface::without_packet_info("zones", Mode::Tun).context("cannot create a TUN device")?);
     // Otherwise the kernel drops packets with a loopback address on any other device.
     for (setting, value) in [("route_localnet", "1"), ("accept_local", "1"), ("rp_filter", "0")] {
@@ -58,7 +58,7 @@ pub fn separate(round_trip: Duration) -> Result<()> {
         let _ = rustix::thread::set_current_timer_slack(Some(NonZeroU64::MIN));
         for (arrival, packet) in packets {
             thread::sleep(arrival.saturating_duration_since(Instant::now()));
-            // TCP repeats a packet that is lost here.
+            // TCP retransmits a packet that is lost here.
             let _ = output.send(&packet);
         }
     });

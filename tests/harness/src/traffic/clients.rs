@@ -36,9 +36,9 @@ pub(super) const PAUSE: Duration = Duration::from_millis(25);
 /// Pauses of the steady load: for trades and lookups, and for all other requests.
 const STEADY_PAUSE: Duration = Duration::from_millis(20);
 const RARE_PAUSE: Duration = Duration::from_millis(500);
-/// Orders of a batch that needs large packets on its way.
+/// The number of orders in a batch that needs large packets.
 const LARGE_BATCH: u64 = 20;
-/// One of this many trades is sent a second time.
+/// One in this many trades is resent.
 const RESEND_EVERY: u64 = 7;
 /// Distance between the first numbers of two clients, so that their keys differ.
 const NUMBERS_PER_CLIENT: u64 = 1_000_000;
@@ -115,7 +115,7 @@ async fn send_until_answered(endpoint: &Endpoint, orders: &[Order]) -> Result<bo
     }
 }
 
-/// Trades single stocks, and sends some of the trades a second time with the same key.
+/// Trades single stocks, and retries some trades with the same key.
 async fn trade(endpoint: Arc<Endpoint>, number: u64) -> Result<()> {
     let side = if number.is_multiple_of(2) { "sell" } else { "buy" };
     let stock = ROUND[usize::try_from(number)? % ROUND.len()];
@@ -143,7 +143,7 @@ async fn trade_batch(endpoint: Arc<Endpoint>, number: u64) -> Result<()> {
     send_until_answered(&endpoint, &orders).await.map(drop)
 }
 
-/// Buys most of the scarce stock and sells it again. Sends some of the purchases a second time, accepted or not.
+/// Buys most of the scarce stock and sells it again. Retries some purchases, accepted or not.
 async fn trade_scarce(endpoint: Arc<Endpoint>, number: u64) -> Result<()> {
     let key = |side| format!("{}/most/{number}/{side}", endpoint.recorder.name());
     let [purchase, sale] =
@@ -159,7 +159,7 @@ async fn trade_scarce(endpoint: Arc<Endpoint>, number: u64) -> Result<()> {
     Ok(())
 }
 
-/// Sends an order again that any client placed, recently or long ago.
+/// Resends an order from any client, recent or old.
 async fn resend(endpoint: Arc<Endpoint>, number: u64) -> Result<()> {
     let accepted = endpoint.recorder.history().accepted_order(number);
     if let Some(order) = accepted {
@@ -193,7 +193,7 @@ async fn read_order(endpoint: Arc<Endpoint>, _: u64) -> Result<()> {
     endpoint.record_result(Counter::OrderReads, endpoint.recorder.get(&format!("/orders/{number}")).await).map(drop)
 }
 
-/// Reads all orders once more, so that the oracle sees whether a fault has changed an old one.
+/// Rereads all orders, so that the oracle sees whether a fault changed an old one.
 pub(super) async fn read_all_orders(endpoint: &Endpoint) -> Result<()> {
     let mut after = 0;
     loop {

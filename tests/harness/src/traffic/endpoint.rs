@@ -25,7 +25,7 @@ use crate::{
 pub(super) const PROGRESS_MIN: u64 = 25;
 /// The duration of a lease.
 const LEASE: Duration = Duration::from_secs(1);
-/// More trades than the limit of a wait allows if each had to wait until a lease expires.
+/// More trades than fit in the wait timeout if each had to wait for a lease to expire.
 const UNDELAYED_MIN: u64 = (TRADERS + 1) * (WAIT_MAX.as_secs() / LEASE.as_secs()) + PROGRESS_MIN;
 const ERRORS_MAX: usize = 10;
 
@@ -170,7 +170,7 @@ impl Endpoint {
         self.wait_more(Counter::Lookups, PROGRESS_MIN).await
     }
 
-    /// Waits until a lookup is refused.
+    /// Waits until a lookup is rejected.
     pub async fn wait_refused_lookup(&self) -> Result<()> {
         self.wait_more(Counter::RefusedLookups, 1).await
     }

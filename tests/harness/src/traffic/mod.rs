@@ -38,8 +38,8 @@ const ANSWERS_MIN: u64 = 20;
 /// Most tests share the machine with several other clusters.
 const SHARED_PAUSE_FACTOR: u32 = 4;
 const COPY_LOG_EVERY: Duration = Duration::from_millis(50);
-/// How many writes the clients may be ahead of the copy of the log. Replicas must keep far more entries than this,
-/// because retries inside the cluster add entries too.
+/// How many writes the clients may be ahead of the log copy. Replicas must keep far more entries than this, because
+/// retries inside the cluster add entries too.
 const UNCOPIED_WRITES_MAX: u64 = 200;
 
 /// The clients of a test. Dropping this stops them.
@@ -170,8 +170,8 @@ impl Traffic {
         self.shared.fail_fast(future).await
     }
 
-    /// Tells the oracle about a write that the test is about to send by itself. Otherwise the oracle would report its log
-    /// entry as one that no client has asked for.
+    /// Tells the oracle about a write that the test is about to send directly. Otherwise the oracle would report its
+    /// log entry as one that no client requested.
     pub fn announce(&self, request: &RequestBuilder) -> Result<()> {
         let exchange = self.shared.recorder.begin(request)?;
         self.shared.recorder.history().exchanges.push(exchange);
@@ -204,7 +204,7 @@ impl Traffic {
 
     /// Checks every response against the committed log. The clients must have stopped.
     async fn check_with_oracle(&self, cluster: &Cluster) -> Result<()> {
-        let copied = wait_until("the copy of the log is complete", || async {
+        let copied = wait_until("the log copy is complete", || async {
             let health = self.log.copy_from(cluster.client(), &cluster.admin_url(cluster.leader().await.ok()?)).await?;
             (health.ready && health.last_log_index <= Some(self.log.last_index())).then_some(())
         });

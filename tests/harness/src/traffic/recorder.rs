@@ -71,9 +71,9 @@ struct Accepted {
 /// What the clients of all endpoints have sent and received.
 #[derive(Debug, Default)]
 pub(super) struct History {
-    /// The input of the oracle. It includes the requests that are in flight.
+    /// The oracle's input, including in-flight requests.
     pub(super) exchanges: Vec<Exchange>,
-    /// Requests to write that were accepted or rejected. Each can have added an entry to the log.
+    /// Write requests that were accepted or rejected. Each may have added an entry to the log.
     pub(super) decided_writes: u64,
     /// New writes wait while `decided_writes` is above this limit.
     pub(super) decided_writes_max: Option<u64>,
@@ -113,7 +113,7 @@ impl History {
 #[derive(Debug, Clone)]
 pub(super) struct Recorder {
     client: reqwest::Client,
-    /// The times in the history count from here.
+    /// The epoch for times in the history.
     started: Instant,
     history: Arc<Mutex<History>>,
     name: String,
@@ -246,7 +246,7 @@ impl Recorder {
     /// Lists all stocks.
     pub(super) async fn list(&self) -> Result<(), RequestError> {
         let (headers, _) = self.get("/stocks").await?;
-        log_index(&headers).context("the header X-Log-Index is missing or wrong")?;
+        log_index(&headers).context("the X-Log-Index header is missing or invalid")?;
         Ok(())
     }
 

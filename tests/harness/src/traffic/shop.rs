@@ -36,7 +36,7 @@ pub(super) struct Basket {
     orders: Vec<u64>,
 }
 
-/// Lists the stocks, and makes a hold that must outlast all faults, even a clock that jumps past its deadline.
+/// Lists the stocks, and creates a hold that must outlast all faults, even a clock that jumps past its deadline.
 pub(super) async fn open(endpoint: &Endpoint, catalog_url: &str) -> Result<Basket> {
     let mug = json!({ "action": "list", "name": MUG, "price": 2.5, "quantity": 13 });
     let ticket = json!({ "action": "list", "name": TICKET, "price": 2.5, "quantity": 5, "sellers": "owners", "max_per_account": 2 });
@@ -70,7 +70,7 @@ fn account(number: u64) -> &'static str {
     ACCOUNTS[number as usize % ACCOUNTS.len()]
 }
 
-/// Buys at once, or makes a hold and ends it twice at the same time.
+/// Buys immediately, or creates a hold and ends it twice concurrently.
 async fn buy_quickly(endpoint: Arc<Endpoint>, number: u64) -> Result<()> {
     let endpoint = &*endpoint;
     let key = format!("{}/quick/{number}", endpoint.recorder.name());
@@ -135,7 +135,7 @@ async fn make(
 }
 
 impl Basket {
-    /// Each attempt has a key of its own.
+    /// Each attempt has its own key.
     async fn confirm(&self, endpoint: &Endpoint, attempt: u64) -> Result<Self> {
         self.send(endpoint, "/confirm", Some(format!("{}/confirm/{attempt}", self.key))).await
     }
@@ -151,7 +151,7 @@ impl Basket {
     async fn send(&self, endpoint: &Endpoint, path: &str, key: Option<String>) -> Result<Self> {
         let url = endpoint.recorder.url(&format!("/baskets/{}{path}", self.id));
         let mut response = send(endpoint, &url, key.as_deref().map(|key| (key, &Value::Null))).await?;
-        // Another request has ended the hold.
+        // Another request ended the hold.
         if response["data"].is_null() {
             response = send(endpoint, &endpoint.recorder.url(&format!("/baskets/{}", self.id)), None).await?;
         }
@@ -167,8 +167,8 @@ impl Basket {
         })
     }
 
-    /// Gives a [`PURCHASE`] back, and tries to give more: three returns compete for the two mugs of the first line, and a
-    /// return competes with a sale for the ticket.
+    /// Returns a [`PURCHASE`], and tries to return more: three returns compete for the two mugs of the first line, and
+    /// a return competes with a sale for the ticket.
     async fn give_back(&self, endpoint: &Endpoint) -> Result<()> {
         if self.status != BasketState::Confirmed {
             return Ok(());

@@ -14,7 +14,7 @@ use crate::Name;
 
 /// The share of their throughput that clients of healthy parts must keep.
 const SHARE_MIN: f64 = 0.5;
-/// After a change of the cluster, clients must have their throughput for a whole window that ends within this time.
+/// After a cluster change, clients must sustain their throughput for a whole window that ends within this time.
 pub const SETTLED_MAX: Duration = Duration::from_secs(10);
 /// The window during a fault. It spans two periods of a flapping link, so that one good phase is not enough.
 const FAULT_WINDOW: Duration = Duration::from_secs(4);
@@ -32,7 +32,7 @@ impl Rates {
     }
 }
 
-/// The throughput that has fallen most.
+/// The largest drop in throughput.
 #[derive(Debug, Clone)]
 pub struct Speed {
     /// Relative to the earlier throughput; 1 if it is unchanged.
@@ -81,26 +81,26 @@ impl Traffic {
         self.sample().rates_since(&first)
     }
 
-    /// Measures the speed during a fault that has just begun, without the clients of `faulty` frontends.
+    /// Measures throughput during a fault that just started, excluding the clients of `faulty` frontends.
     pub async fn speed_during_fault(&self, before: &Rates, faulty: &[Name]) -> Result<Speed> {
         // The first second does not count, since a fault may need time to take effect.
         sleep(WINDOW).await;
         self.wait_speed(before, faulty, FAULT_WINDOW, SETTLED_MAX - WINDOW).await
     }
 
-    /// Measures the speed of all clients after a fault has ended.
+    /// Measures the throughput of all clients after a fault ends.
     pub async fn speed_after_fault(&self, before: &Rates) -> Result<Speed> {
         self.wait_speed(before, &[], WINDOW, SETTLED_MAX).await
     }
 
-    /// Returns the speed in the first window in which it is enough, or else in the one that ends at the limit.
+    /// Returns the throughput of the first window that is fast enough, or else of the one that ends at the deadline.
     async fn wait_speed(&self, before: &Rates, faulty: &[Name], window: Duration, limit: Duration) -> Result<Speed> {
         let mut samples = vec![self.sample()];
         loop {
             sleep(STEP).await;
             let now = self.sample();
             if let Some(start) = samples.iter().rfind(|sample| now.at - sample.at >= window) {
-                let mut speed = Speed { share: 1.0, description: "no rate has fallen".into() };
+                let mut speed = Speed { share: 1.0, description: "no drop in throughput".into() };
                 for (((name, kind, _), rate), before) in now.counts.iter().zip(now.rates_since(start).0).zip(&before.0)
                 {
                     let share = rate / before.max(1.0);

@@ -1,4 +1,4 @@
-//! Whatever goes wrong must have an injected fault as its cause.
+//! Every failure must be explained by an injected fault.
 //!
 //! The service hides many of its own bugs: a replica that destroys its files repairs itself, and a client that gets an
 //! error retries. All responses are then still correct, so the oracle sees nothing. This module checks repairs and
@@ -16,14 +16,14 @@ use super::{
 };
 
 const LOOK_EVERY: Duration = Duration::from_millis(250);
-/// How long a process can go on acting on a fault that has ended.
+/// How long a process may keep reacting to a fault after it ends.
 const AFTERMATH: Duration = Duration::from_secs(5);
 /// Clients must not notice these.
 const HARMLESS: [Fault; 3] = [Fault::Backup, Fault::ClockDrift, Fault::ClockJump];
 /// A client that gives up sooner cannot expect a response.
 const PATIENCE_MIN: Duration = Duration::from_secs(2);
 
-/// Returns only if a replica finds corruption in a part of its files that no fault has harmed.
+/// Returns only if a replica finds corruption in a part of its files that no fault touched.
 pub(super) async fn watch_repairs(faults: &Faults<'_>) -> Result<()> {
     loop {
         for node in faults.cluster.replicas.iter().chain([&faults.cluster.spare]) {
@@ -42,12 +42,12 @@ fn check_repairs(faults: &Faults<'_>, node: Node) -> Result<()> {
         let is_of_log = directory.join("raft").exists();
         // Without its log or its identity, a replica may be unable to use its state too.
         let is_explained = harm.logs.contains(&node) || (!is_of_log && harm.states.contains(&node));
-        ensure!(is_explained, "{node} has repaired corruption that no fault explains: {}", reason.trim_end());
+        ensure!(is_explained, "{node} repaired corruption that no fault explains: {}", reason.trim_end());
     }
     Ok(())
 }
 
-/// Checks the requests that have failed. The cluster was ready at `started`, and healthy again at `healed`.
+/// Checks the failed requests. The cluster was ready at `started`, and healthy again at `healed`.
 pub(super) fn check_errors(faults: &Faults<'_>, started: Duration, healed: Option<Duration>) -> Result<()> {
     let periods = faults.periods.borrow();
     let first_fault = periods.iter().find(|period| !HARMLESS.contains(&period.fault));
@@ -71,20 +71,23 @@ pub(super) fn check_errors(faults: &Faults<'_>, started: Duration, healed: Optio
                 // The frontend's clock can be 4 % fast.
                 let has_waited = ended - began >= faults.cluster.deadline.mul_f64(0.95);
                 let is_allowed = has_waited || !is_retried(exchange) || is_during(&[Fault::Stop]);
-                ensure!(is_allowed, "the frontend has given up before its deadline at {exchange}");
+                ensure!(is_allowed, "the frontend gave up before its deadline at {exchange}");
                 faults.context.count("errors 503 and 504", 1);
             }
             None => {
-                ensure!(is_in_outage || ended - began < PATIENCE_MIN, "no fault explains the silence at {exchange}")
+                ensure!(
+                    is_in_outage || ended - began < PATIENCE_MIN,
+                    "no fault explains the missing response at {exchange}"
+                )
             }
-            // The oracle judges all others.
+            // The oracle checks all others.
             Some(_) => {}
         }
     }
     Ok(())
 }
 
-/// Whether a frontend must hold this request until there is a leader. Lookups have a shorter time limit.
+/// Whether a frontend must hold this request until there is a leader. Lookups have a shorter timeout.
 fn is_retried(exchange: &Exchange) -> bool {
     !exchange.url.as_str().starts_with(&Node::Catalog.url()) && !exchange.url.path().starts_with("/stocks")
 }

@@ -19,15 +19,15 @@ use super::{
     dice::Dice,
 };
 
-/// Besides the one without keys, and the readers of streams.
+/// Excludes the client without keys and the stream readers.
 const CLIENTS: usize = 4;
 const MANAGE: &str = "/admin/stocks";
 const ACCOUNTS: [&str; 3] = ["ann", "bob", "eve"];
-/// Most clients give up early, so that they go on to find stale reads while a request hangs.
+/// Most clients time out early, so that they keep looking for stale reads while a request hangs.
 const TIMEOUTS_MS: [u64; 5] = [200, 200, 500, 1_500, 12_000];
-/// A trade that takes longer does not count as one that can commit.
+/// A slower trade counts as unable to commit.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
-/// Longer than the deadline of a frontend.
+/// Longer than the frontend's deadline.
 const PATIENT_TIMEOUT: Duration = Duration::from_secs(12);
 /// An idle stream sends a comment every two seconds.
 const STREAM_SILENCE_MAX: Duration = Duration::from_secs(3);
@@ -46,12 +46,12 @@ pub(super) struct Clients<'a> {
     history: RefCell<Vec<Exchange>>,
     writes: RefCell<Vec<Write>>,
     keys: Cell<u64>,
-    /// The highest order number and basket id that a response has shown.
+    /// The highest order number and basket id seen in a response.
     pub(super) last_order: Cell<u64>,
     last_basket: Cell<u64>,
-    /// A reader of the feed has got this far.
+    /// The feed reader's position.
     pub(super) last_event: Cell<u64>,
-    /// The readers of the two streams have got this far.
+    /// The positions of the two stream readers.
     pub(super) streamed_order: Cell<u64>,
     pub(super) streamed_event: Cell<u64>,
     /// No client touches a basket with a higher id.
@@ -112,15 +112,15 @@ impl<'a> Clients<'a> {
         self.send(self.post(FRONTENDS[0], &write).timeout(PATIENT_TIMEOUT)).await.map(drop)
     }
 
-    /// Makes a hold for one second that no client confirms, changes or cancels. Returns its id.
+    /// Creates a one-second hold that no client confirms, changes or cancels. Returns its id.
     pub(super) async fn abandon_a_hold(&self) -> Result<u64> {
-        // Requests that are in flight can name the basket after the last known one.
+        // In-flight requests can refer to the basket after the last known one.
         self.basket_max.set(self.last_basket.get() + 1);
         loop {
             let lines = [json!({ "name": STOCKS[0].0, "type": "buy", "quantity": 1 })];
             let write = self.new_write("/baskets", json!({ "lines": lines, "hold_seconds": 1 }));
             let hold = self.send(self.post(FRONTENDS[0], &write).timeout(PATIENT_TIMEOUT)).await?;
-            let id = hold.and_then(|hold| hold["id"].as_u64()).context("the healthy cluster refuses a hold")?;
+            let id = hold.and_then(|hold| hold["id"].as_u64()).context("the healthy cluster rejected a hold")?;
             if id > self.basket_max.get() {
                 return Ok(id);
             }
@@ -150,7 +150,7 @@ impl<'a> Clients<'a> {
         Ok(())
     }
 
-    /// Follows the stream of `orders` or `events`, and connects again when it ends or is silent.
+    /// Follows the stream of `orders` or `events`, and reconnects when it ends or goes silent.
     async fn follow(&self, list: &str, last: &Cell<u64>) -> Result<()> {
         loop {
             sleep(self.dice.millis(0..500)).await;
@@ -174,7 +174,7 @@ impl<'a> Clients<'a> {
         }
     }
 
-    /// An item of a stream promises the same as a page that has only this item, so it is recorded as one.
+    /// A stream item has the same guarantees as a single-item page, so it is recorded as one.
     fn record_streamed(&self, url: &str, last: &Cell<u64>, item: &Value) -> Result<()> {
         let request = self.cluster.client.get(format!("{url}?after={}&streamed", last.get())).build()?;
         last.update(|last| last + 1);
@@ -209,7 +209,7 @@ impl<'a> Clients<'a> {
     }
 
     fn timeout(&self) -> Duration {
-        // The long one is rare, because it takes a client away for most of a round.
+        // The long one is rare, because it ties up a client for most of a round.
         let choices = if self.dice.one_in(10) { &TIMEOUTS_MS[..] } else { &TIMEOUTS_MS[..3] };
         Duration::from_millis(self.dice.pick(choices))
     }
@@ -219,7 +219,7 @@ impl<'a> Clients<'a> {
         Self::key(self.keys.get())
     }
 
-    /// Every other key begins like a UUIDv7, because those are stored apart from the rest.
+    /// Every other key starts like a UUIDv7, because those are stored separately.
     fn key(number: u64) -> String {
         if number.is_multiple_of(2) { format!("key-{number}") } else { format!("{number:08}-0000-7") }
     }
@@ -324,7 +324,7 @@ impl<'a> Clients<'a> {
                     [json!({}), json!({ "restock": false }), json!({ "lines": [{ "index": 0, "quantity": 1 }] })];
                 self.new_write(format!("/baskets/{}/returns", self.recent_basket(5)), dice.pick(&bodies))
             }
-            // A retry, of a recent write or of any. There is one, from the check that the cluster has started.
+            // Retry a recent write or an arbitrary one. The startup check guarantees that there is at least one.
             _ => {
                 let writes = self.writes.borrow();
                 let oldest = if dice.one_in(2) { writes.len().saturating_sub(5) } else { 0 };

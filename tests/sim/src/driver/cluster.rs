@@ -1,4 +1,4 @@
-//! The processes of a cluster, each on its own machine, and what keeps them running.
+//! The cluster's processes, each on its own machine, and their supervisor.
 
 use std::{
     cell::{Cell, RefCell},
@@ -33,15 +33,15 @@ use crate::{
 pub(super) const FRONTENDS: [Node; 2] = [Node::Frontend(1), Node::Frontend(2)];
 /// Names and quantities. Only owners can sell the last one, and an account can have two of it.
 pub(super) const STOCKS: [(&str, u64); 4] = [("apple", 100_000), ("pear", 100_000), ("mug", 12), ("ticket", 5)];
-/// Has the spare replica too.
+/// Includes the spare replica.
 pub(super) const FULL_CONFIG: &str = "full.toml";
 const CONFIG: &str = "cluster.toml";
 const TOKEN: &str = "secret";
-/// In the output of a Rust program after any of its threads has panicked.
+/// What a Rust process prints when any thread panics.
 const PANIC: &str = "panicked at";
 /// The exit code of a replica whose disk has failed.
 const DISK_FAILED: i32 = 70;
-/// As systemd does it.
+/// Matches systemd.
 const RESTART_PAUSE: Duration = Duration::from_secs(1);
 /// Far fewer entries than [`Cluster::kept_entries`] are committed in this time.
 const OBSERVE_EVERY: Duration = Duration::from_millis(250);
@@ -65,12 +65,12 @@ impl Node {
         })
     }
 
-    /// Of a replica's admin listener, or of the listener for clients.
+    /// The URL of a replica's admin listener, or of the client listener.
     pub(super) fn url(self) -> String {
         format!("https://{}:{}", self.host().ip(), if matches!(self, Self::Replica(_)) { 16026 } else { 8080 })
     }
 
-    /// Relative to the directory of the run, so that no message depends on the name of that directory.
+    /// Relative to the run's directory, so that no message depends on its name.
     pub(super) fn data(self) -> PathBuf {
         self.to_string().into()
     }
@@ -86,7 +86,7 @@ impl fmt::Display for Node {
     }
 }
 
-/// While this exists, a process is not started.
+/// A guard that keeps a process from starting.
 pub(super) type Down<'a> = MutexGuard<'a, ()>;
 
 #[derive(Default)]
@@ -94,7 +94,7 @@ struct Supervised {
     starts: Cell<u32>,
     /// Held while the process runs, and while a fault keeps it down.
     running: Mutex<()>,
-    /// Until when a fault of its disk explains an exit.
+    /// A disk fault explains an exit until this time.
     may_exit_until: Cell<Duration>,
     /// Whether a fault has told the running process to stop.
     is_stopping: Cell<bool>,
@@ -107,13 +107,13 @@ pub(super) struct Cluster<'a> {
     /// A replica that waits with an empty data directory until it is added.
     pub(super) spare: Node,
     pub(super) kept_entries: u64,
-    /// For how long frontends retry a request.
+    /// How long frontends retry a request.
     pub(super) deadline: Duration,
     pub(super) shim: Shim,
     /// With the operator's certificate and a token.
     pub(super) client: Client,
     pub(super) log: CommittedLog,
-    /// The newest health of each replica, and whether it has responded the last time.
+    /// Each replica's latest health, and whether it responded to the last poll.
     healths: RefCell<BTreeMap<Node, (Health, bool)>>,
     supervised: BTreeMap<Node, Supervised>,
 }
@@ -171,7 +171,7 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// Starts a process again whenever it has ended. Returns only if no fault explains its exit.
+    /// Restarts a process whenever it exits. Returns only if no fault explains its exit.
     pub(super) async fn supervise(&self, node: Node) -> Result<()> {
         let supervised = &self.supervised[&node];
         let mut is_first = node != self.spare;
@@ -191,7 +191,7 @@ impl<'a> Cluster<'a> {
                 _ => {
                     let log = fs::read_to_string(format!("{node}.log"))?;
                     let last_line = log.lines().last().unwrap_or_default();
-                    bail!("{node} {exit}, and no fault explains it; its last line is: {last_line}");
+                    bail!("{node} {exit}, and no fault explains it; last log line: {last_line}");
                 }
             }
         }
@@ -199,7 +199,7 @@ impl<'a> Cluster<'a> {
 
     /// Draws the timing settings for one start of a process. In half of the seeds, each start has its own, as during a
     /// rolling change. That also lets a deposed leader keep serving after its successor has started, which the defaults
-    /// prevent, and which would hide mistakes.
+    /// prevent, and which would hide bugs.
     fn draw_timing(&self, node: Node) -> String {
         if self.context.dice("default timing").one_in(2) {
             return String::new();
@@ -247,9 +247,9 @@ impl<'a> Cluster<'a> {
         })
     }
 
-    /// Ends a process with this signal.
+    /// Terminates a process with this signal.
     pub(super) async fn stop(&self, node: Node, mut signal: Signal) -> Result<Down<'_>> {
-        // The lock is fair, so this gets it before the supervisor gets it again.
+        // The lock is fair, so this acquires it before the supervisor can reacquire it.
         let mut down = pin!(self.supervised[&node].running.lock());
         let deadline = self.context.now() + STOP_MAX;
         let mut pause = Duration::ZERO;
@@ -290,7 +290,7 @@ impl<'a> Cluster<'a> {
         health
     }
 
-    /// The last health that the replica has reported, however long ago.
+    /// The last health the replica reported, however stale.
     pub(super) fn health(&self, node: Node) -> Option<Health> {
         self.healths.borrow().get(&node).map(|(health, _)| health.clone())
     }
@@ -305,7 +305,7 @@ impl<'a> Cluster<'a> {
         for node in self.supervised.keys() {
             let log = fs::read_to_string(format!("{node}.log")).unwrap_or_default();
             if let Some((_, rest)) = log.split_once(PANIC) {
-                bail!("{node} has panicked at{}", rest.lines().take(2).collect::<Vec<_>>().join(" "));
+                bail!("{node} panicked at{}", rest.lines().take(2).collect::<Vec<_>>().join(" "));
             }
         }
         Ok(())
@@ -345,7 +345,7 @@ fn words(line: &str) -> Vec<String> {
     line.split_whitespace().map(str::to_owned).collect()
 }
 
-/// Runs a program on the operator's machine, and returns its exit code and all its output.
+/// Runs a binary on the operator's machine, and returns its exit code and all its output.
 pub(super) async fn command(context: &Context, program: &str, arguments: &str) -> Result<(i32, String)> {
     context.commands.update(|commands| commands + 1);
     let output = PathBuf::from(format!("output-{}", context.commands.get()));
@@ -368,7 +368,7 @@ pub(super) async fn command(context: &Context, program: &str, arguments: &str) -
     }
 }
 
-/// Runs the command `bazaar`. Only `check` must not know the spare replica, because it expects all to respond.
+/// Runs the `bazaar` CLI. Only `check` must not know the spare replica, because it expects all to respond.
 pub(super) async fn bazaar(context: &Context, arguments: &str) -> Result<(i32, String)> {
     let config = if arguments == "check" { CONFIG } else { FULL_CONFIG };
     command(context, "bazaar", &format!("--config {config} {arguments}")).await

@@ -1,5 +1,5 @@
 //! Faults that destroy files. They stay within what the service is guaranteed to survive: a majority of the logs and
-//! one state are never harmed.
+//! one state always stay intact.
 
 use std::{
     fs::{self, File},
@@ -23,8 +23,8 @@ const HARMS_MAX: usize = 3;
 pub(super) const STATE: &[&str] = &["state", "snapshots"];
 pub(super) const LOG: &[&str] = &["raft", "synced", "identity.json"];
 
-/// The replicas whose files were harmed, once for each time. They count as harmed until the end of the run, because
-/// corruption can stay unnoticed.
+/// The replicas whose files were corrupted, once per fault. They count as corrupt until the run ends, because
+/// corruption can go undetected.
 #[derive(Debug, Default, Clone)]
 pub(super) struct Harm {
     pub(super) logs: Vec<Node>,
@@ -32,7 +32,7 @@ pub(super) struct Harm {
 }
 
 impl Harm {
-    /// Records more harm, unless it would be too much.
+    /// Records another corruption, unless it would exceed the limits.
     pub(super) fn try_add(&mut self, replicas: &[Node], node: Node, to_log: bool, to_state: bool) -> bool {
         let mut after = self.clone();
         after.logs.extend(to_log.then_some(node));
@@ -55,7 +55,7 @@ impl Injection<'_> {
         if !self.faults.harm.borrow_mut().try_add(&self.cluster.replicas, node, to_log, !to_log) {
             return Ok(());
         }
-        // A start reads more than a running replica does.
+        // A replica reads more at startup than while running.
         let restarts = self.dice.one_in(2);
         let down = if restarts { Some(self.cluster.stop(node, Signal::Kill).await?) } else { None };
         let what = if fault == Fault::LostSnapshot {
@@ -74,7 +74,7 @@ impl Injection<'_> {
         Ok(())
     }
 
-    /// The replicas write the files again from their memory. They need a moment for that, in which they must not fail.
+    /// The replicas rewrite the files from memory. That takes a moment, during which they must not fail.
     pub(super) async fn delete_logs(&self) -> Result<()> {
         let replicas = &self.cluster.replicas;
         let Some(_claim) = self.faults.claim(replicas, &[Resource::Process, Resource::Processor, Resource::Disk])

@@ -19,7 +19,7 @@ impl Dice {
         Self(RefCell::new(StdRng::from_seed(blake3::hash(format!("{seed} {purpose}").as_bytes()).into())))
     }
 
-    /// A new stream. What is drawn from it does not affect this one.
+    /// Forks an independent stream.
     pub(super) fn fork(&self) -> Self {
         Self(RefCell::new(self.fork_rng()))
     }

@@ -1,4 +1,4 @@
-//! The faults. Each one starts, lasts for a random time and ends by itself, independently of the others.
+//! The faults. Each one starts, lasts for a random time and ends, independently of the others.
 
 use std::{
     cell::{Cell, RefCell},
@@ -23,7 +23,7 @@ use super::{
 use crate::kernel::call::{Call, Impairment, Setting, Signal};
 
 pub(super) const HEALTHY_SYNC: Duration = Duration::from_micros(500);
-/// A process can notice this much later that its disk has failed.
+/// How long a process may take to notice a disk failure.
 const EXIT_DELAY_MAX: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum, Serialize, Deserialize)]
@@ -36,7 +36,7 @@ pub enum Fault {
     Pause,
     /// The threads of a process are woken late.
     Busy,
-    /// One machine or all of them lose what was not synced.
+    /// One machine or all of them lose unsynced data.
     PowerLoss,
     /// Some machines are cut off from the others.
     Partition,
@@ -48,13 +48,13 @@ pub enum Fault {
     Loss,
     /// All connections of a machine are reset.
     Reset,
-    /// The syncs of some disks are slow or hang.
+    /// Fsyncs are slow or hang on some disks.
     SlowDisk,
     /// Some disks, or all, are down to their reserve.
     LowDisk,
     /// A disk is full.
     FullDisk,
-    /// Syncs fail.
+    /// Fsyncs fail.
     FailingSync,
     /// A file of a replica's state is corrupted or deleted.
     CorruptState,
@@ -68,13 +68,13 @@ pub enum Fault {
     NewMachine,
     /// A replica is added and removed.
     Members,
-    /// An operator moves the leadership.
+    /// An operator transfers leadership.
     Transfer,
     /// An operator takes a backup.
     Backup,
     /// Both clocks of a machine run up to 4 % fast or slow.
     ClockDrift,
-    /// The wall clock of a machine is set.
+    /// A machine's wall clock jumps.
     ClockJump,
 }
 
@@ -84,14 +84,14 @@ impl fmt::Display for Fault {
     }
 }
 
-/// What only one fault at a time can use of a machine.
+/// A machine resource that only one fault can use at a time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Resource {
     Process,
     Processor,
     Disk,
     WallClock,
-    /// Any number of faults can use the links of a machine, each under an id of its own.
+    /// Any number of faults can share a machine's links, each under its own id.
     Links(u64),
 }
 
@@ -100,7 +100,7 @@ pub(super) struct Faults<'a> {
     pub(super) clients: &'a Clients<'a>,
     pub(super) context: &'a Context,
     pub(super) harm: RefCell<Harm>,
-    /// The faults that have ended or still last.
+    /// Past and active faults.
     pub(super) periods: RefCell<Vec<Period>>,
     in_use: RefCell<BTreeSet<(Node, Resource)>>,
     link_faults: Cell<u64>,
@@ -112,7 +112,7 @@ pub(super) struct Faults<'a> {
 pub(super) struct Period {
     pub(super) fault: Fault,
     pub(super) began: Duration,
-    /// [`Duration::MAX`] while it lasts.
+    /// [`Duration::MAX`] while it is active.
     pub(super) ended: Duration,
 }
 
@@ -122,11 +122,11 @@ pub(super) struct Injection<'a> {
     pub(super) cluster: &'a Cluster<'a>,
     pub(super) context: &'a Context,
     pub(super) dice: Dice,
-    /// Apart from `dice`, from which some faults draw a number for each file that they find.
+    /// Separate from `dice`, from which some faults draw a number for each file that they find.
     durations: Dice,
 }
 
-/// The resources of a fault that lasts.
+/// The resources held by an active fault.
 pub(super) struct Claim<'a>(&'a Faults<'a>, Vec<(Node, Resource)>);
 
 impl Drop for Claim<'_> {
@@ -149,7 +149,7 @@ impl<'a> Faults<'a> {
         }
     }
 
-    /// Whether a fault lasts on this machine. The machines without one reach each other.
+    /// Whether a fault is active on this machine. Machines without one can reach each other.
     pub(super) fn affects(&self, node: Node) -> bool {
         self.in_use.borrow().iter().any(|(used, _)| *used == node)
     }
@@ -177,7 +177,7 @@ impl<'a> Faults<'a> {
         Some(Claim(self, wanted))
     }
 
-    /// Does nothing if the fault is not possible now, for example because its process is down already.
+    /// Does nothing if the fault is not possible now, for example because its process is already down.
     pub(super) async fn inject(&self, fault: Fault, dice: Dice) -> Result<()> {
         let durations = dice.fork();
         let injection = Injection { faults: self, cluster: self.cluster, context: self.context, dice, durations };
@@ -200,7 +200,7 @@ impl Injection<'_> {
         self.context.tell(format_args!("{fault}: {what}"));
     }
 
-    /// Waits for as long as a fault lasts: shorter than the timeouts of the service, about as long, or longer.
+    /// Waits for a fault's duration: shorter than the service's timeouts, about as long, or longer.
     pub(super) async fn last(&self) {
         sleep(self.durations.millis(0..self.durations.pick(&[100, 1_000, 2_000, 4_000]))).await;
         let _ = self.faults.are_kept.subscribe().wait_for(|are_kept| !are_kept).await;
@@ -208,7 +208,7 @@ impl Injection<'_> {
 
     /// Often the leader.
     pub(super) fn pick_replica(&self) -> Node {
-        // Drawn in any case, so that later numbers do not depend on whether there is a leader.
+        // Drawn unconditionally, so that later numbers do not depend on whether there is a leader.
         let any = self.dice.pick(&self.cluster.replicas);
         if self.dice.one_in(3) { self.cluster.leader().unwrap_or(any) } else { any }
     }
@@ -256,7 +256,7 @@ impl Injection<'_> {
             Fault::Transfer => self.transfer().await,
             Fault::Backup => self.back_up().await,
             Fault::ClockDrift => {
-                // Leases allow for 10 % between two machines. So this is no excuse for anything, and it never ends.
+                // Leases tolerate 10 % drift between two machines, so this fault explains no failure and never ends.
                 let percent = dice.random(96..=104);
                 self.note(fault, format_args!("{node} at {percent} %"));
                 Call::Set(node.host(), Setting::ClockPercent(percent)).send().await.map(drop)
@@ -368,12 +368,12 @@ impl Injection<'_> {
         let time = Duration::from_millis(self.dice.pick(&[10, 50, 300, 8_000]));
         let slowing = self.pick_replicas().into_iter().map(|node| {
             let calls = [time, HEALTHY_SYNC].map(|time| Call::Set(node.host(), Setting::SyncTime(time)));
-            self.between(Fault::SlowDisk, node, Resource::Disk, format!(", {time:?} for a sync"), calls)
+            self.between(Fault::SlowDisk, node, Resource::Disk, format!(", {time:?} per fsync"), calls)
         });
         try_join_all(slowing).await.map(drop)
     }
 
-    /// No process may exit for this.
+    /// This must not make any process exit.
     async fn fill_disks(&self) -> Result<()> {
         let filling = self.pick_replicas().into_iter().map(|node| {
             // The smaller amount is less than half of the reserve.
@@ -409,7 +409,7 @@ impl Injection<'_> {
         self.note(Fault::ClockJump, format_args!("{node} by {seconds} s"));
         self.cluster.shim.set_clock(node, seconds)?;
         self.last().await;
-        self.context.tell(format_args!("  the clock of {node} is right"));
+        self.context.tell(format_args!("  {node}'s clock is restored"));
         self.cluster.shim.set_clock(node, 0)
     }
 }

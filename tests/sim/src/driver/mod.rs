@@ -7,7 +7,7 @@
 //!    accurate.
 //! 4. All faults end. The cluster must become healthy, and agree with the oracle.
 //!
-//! Throughout, whatever goes wrong must have an injected fault as its cause; see [`causes`].
+//! Throughout, every failure must be explained by an injected fault; see [`causes`].
 
 mod causes;
 mod clients;
@@ -40,10 +40,10 @@ use self::{clients::Clients, cluster::Cluster, dice::Dice, faults::Faults};
 
 /// The file in which the driver leaves a `Result<Summary, String>`.
 pub(crate) const VERDICT: &str = "verdict.json";
-/// Phases 2 and 3 are repeated this often.
+/// How many times phases 2 and 3 run.
 const ROUNDS: usize = 2;
 const ROUND: Duration = Duration::from_secs(8);
-/// A time without faults, before the first one and at the end of a run.
+/// A fault-free period before the first fault and at the end of a run.
 const PEACE: Duration = Duration::from_secs(1);
 
 /// Everything that determines a run, besides the binaries themselves.
@@ -54,11 +54,11 @@ pub struct Options {
     pub faults: Vec<Fault>,
     /// The directory with the four binaries, as an absolute path.
     pub programs: PathBuf,
-    /// A bug of `tests/mutants.patch`.
+    /// A mutant from `tests/mutants.patch`.
     pub mutant: Option<String>,
 }
 
-/// What runs have covered.
+/// Coverage statistics.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Summary {
     /// How many of each kind were injected.
@@ -82,7 +82,7 @@ impl fmt::Display for Summary {
     }
 }
 
-/// What all parts of the driver share. They run on one thread.
+/// State shared by all parts of the driver, which run on one thread.
 struct Context {
     options: Options,
     started: Instant,
@@ -104,7 +104,7 @@ impl Context {
         *self.summary.borrow_mut().counts.entry(what.into()).or_default() += times as u64;
     }
 
-    /// The random numbers of this seed for one purpose.
+    /// This seed's random stream for one purpose.
     fn dice(&self, purpose: &str) -> Dice {
         Dice::new(self.options.seed, purpose)
     }
@@ -124,7 +124,7 @@ pub fn drive(options: &str) -> Result<()> {
             result = causes::watch_repairs(&faults) => result,
             result = run(&cluster, &clients, &faults) => result,
         };
-        // A panic is the cause of whatever else went wrong.
+        // Report a panic first: it is the root cause of any other failure.
         let result = cluster.check_no_panic().and(result);
         fs::write("history.log", clients.history_as_text())?;
         fs::write("committed.log", cluster.log.to_json_lines())?;
@@ -190,7 +190,7 @@ async fn disturb(cluster: &Cluster<'_>, clients: &Clients<'_>, faults: &Faults<'
         faults.arrange(Fault::Cut, rules::replaces_a_leader_that_cannot_commit(cluster, clients)).await?;
     }
     sleep(PEACE).await;
-    // Leaving kinds out finds more than always using all of them ("Swarm Testing", Groce and others, 2012).
+    // Omitting some kinds finds more bugs than always using all of them ("Swarm Testing", Groce et al., 2012).
     let mut kinds = context.options.faults.clone();
     while kinds.is_empty() {
         let rarity = dice.random(2..6);

@@ -15,7 +15,7 @@ use crate::kernel::call::Signal;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 impl Injection<'_> {
-    /// Repeats a command until it succeeds, as the guides allow.
+    /// Retries a command until it succeeds, as the guides allow.
     async fn insist(&self, arguments: &str) -> Result<()> {
         loop {
             let (code, output) = bazaar(self.context, arguments).await?;
@@ -71,7 +71,7 @@ impl Injection<'_> {
             self.insist(&format!("members add {}", spare.host().0)).await?;
             self.last().await;
             self.insist(&format!("members remove {}", spare.host().0)).await?;
-            // A removed replica may run on for a while.
+            // A removed replica may keep running for a while.
             self.last().await;
             self.cluster.stop(spare, Signal::Kill).await.map(drop)
         };
@@ -94,7 +94,7 @@ impl Injection<'_> {
         Ok(())
     }
 
-    /// A backup has every order that was acknowledged before it began, or it fails.
+    /// A backup contains every order acknowledged before it started, or it fails.
     pub(super) async fn back_up(&self) -> Result<()> {
         let file = format!("{}.backup", self.context.now().as_micros());
         let acknowledged = self.faults.clients.last_order.get();

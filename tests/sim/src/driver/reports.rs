@@ -38,7 +38,7 @@ pub(super) async fn names_the_faulty_process(cluster: &Cluster<'_>, dice: &Dice)
         sleep(SAMPLE_PAUSE).await;
         let (_, sentence) = status(cluster).await?;
         cluster.context.tell(format_args!("  {sentence}"));
-        // Saying who leads is no blame.
+        // Naming the leader does not count as blame.
         let findings = sentence.split_once("; ").map_or("", |(_, findings)| findings);
         let is_named = |node: &Node| findings.contains(&name_in_status(*node));
         let is_fair = is_named(&faulty) || !nodes.iter().any(is_named);
@@ -61,14 +61,14 @@ fn links_between(node: Node, others: &[Node]) -> Vec<(Host, Host)> {
     others.iter().flat_map(|other| [(node.host(), other.host()), (other.host(), node.host())]).collect()
 }
 
-/// A transfer away from a slow disk is reported as the success that it is.
+/// A successful leadership transfer away from a slow disk is reported as successful.
 pub(super) async fn confirms_a_transfer_from_a_slow_disk(cluster: &Cluster<'_>) -> Result<()> {
     let (leader, _) = calms_down(cluster).await?;
     let successor = if leader == Node::Replica(1) { 2 } else { 1 };
-    cluster.context.tell(format_args!("{leader} has a slow disk, and is to hand over to replica {successor}"));
+    cluster.context.tell(format_args!("{leader} has a slow disk; transferring leadership to replica {successor}"));
     Call::Set(leader.host(), Setting::SyncTime(Duration::from_secs(2))).send().await?;
     let (code, output) = bazaar(cluster.context, &format!("members transfer {successor}")).await?;
-    ensure!(code == 0, "the transfer has failed: {output}");
+    ensure!(code == 0, "the leadership transfer failed: {output}");
     cluster.context.count("transfers from slow disks", 1);
     Call::Set(leader.host(), Setting::SyncTime(HEALTHY_SYNC)).send().await.map(drop)
 }
@@ -82,9 +82,9 @@ pub(super) async fn only_a_cut_off_frontend_leaves_the_load_balancer(cluster: &C
     let (what, links, first_stays) = match dice.random(0..5) {
         0 => ("the first frontend loses the leader", links_between(first, &[leader]), false),
         1 => ("the first frontend loses all replicas", links_between(first, replicas), false),
-        2 => ("the first frontend loses everybody", links_between(first, &cluster.nodes()), false),
+        2 => ("the first frontend is isolated", links_between(first, &cluster.nodes()), false),
         3 => ("the replicas lose each other", all_to(replicas), true),
-        _ => ("the replicas lose everybody", all_to(&cluster.nodes()), true),
+        _ => ("the replicas are isolated", all_to(&cluster.nodes()), true),
     };
     cluster.context.tell(what);
     Call::Impair(0, links, Impairment::Cut).send().await?;

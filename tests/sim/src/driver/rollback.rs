@@ -32,7 +32,7 @@ pub(super) async fn lookups_follow_the_log(cluster: &Cluster<'_>, dice: &Dice) -
     }
     lookup(cluster, Node::Catalog, lost).await?;
 
-    cluster.context.tell("all replicas are set back");
+    cluster.context.tell("all replicas are rolled back");
     let catalog = if dice.one_in(2) { Some(cluster.stop(Node::Catalog, Signal::Terminate).await?) } else { None };
     let stopped = stop_replicas().await?;
     for replica in &cluster.replicas {

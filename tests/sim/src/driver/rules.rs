@@ -22,16 +22,16 @@ use crate::kernel::call::{Call, Impairment, Setting, Signal};
 const POLL_PAUSE: Duration = Duration::from_secs(1);
 /// Half of the shortest election timeout.
 const FAILOVER_MAX: Duration = Duration::from_millis(150);
-/// How long trades may pause although enough machines have no fault.
+/// How long trades may pause while enough machines are healthy.
 const RESUME_MAX: Duration = Duration::from_secs(30);
-/// How long a failed transfer of the leadership may keep trades waiting.
+/// How long a failed leadership transfer may block trades.
 const TRANSFER_PAUSE_MAX: Duration = Duration::from_secs(3);
-/// How many terms a failover may use up. Two candidates can split the vote now and then.
+/// How many terms a failover may take, allowing for occasional split votes.
 const ELECTIONS_MAX: u64 = 3;
 const HEAL_MAX: Duration = Duration::from_secs(90);
-/// How long a hold of one second may stay open. Leaders can change, and their clocks differ by up to two seconds.
+/// How long a one-second hold may stay open. Leaders can change, and their clocks differ by up to two seconds.
 const EXPIRY_MAX: Duration = Duration::from_secs(4);
-/// The status may lag behind, but must not contradict the trades so many times in a row.
+/// The status may lag behind, but must not contradict the trades this many times in a row.
 const CONTRADICTIONS_MAX: usize = 6;
 
 /// Whether `bazaar status` succeeds, and its verdict.
@@ -41,7 +41,7 @@ pub(super) async fn status(cluster: &Cluster<'_>) -> Result<(bool, String)> {
     Ok((code == 0, sentence.with_context(|| format!("no status in: {output}"))?))
 }
 
-/// The result of a command, which an error may follow.
+/// A command's result, possibly followed by an error.
 fn first_json(output: &str) -> Option<Value> {
     serde_json::Deserializer::from_str(&output[output.find('{')?..]).into_iter().next()?.ok()
 }
@@ -55,7 +55,7 @@ pub(super) async fn readiness(cluster: &Cluster<'_>, node: Node, query: &str) ->
 
 pub(super) async fn starts(cluster: &Cluster<'_>, clients: &Clients<'_>) -> Result<()> {
     while !(readiness(cluster, Node::Catalog, "").await.is_ok() && clients.can_trade().await?) {
-        ensure!(cluster.context.now() < RESUME_MAX, "the cluster does not start: {}", status(cluster).await?.1);
+        ensure!(cluster.context.now() < RESUME_MAX, "the cluster did not start: {}", status(cluster).await?.1);
         sleep(POLL_PAUSE / 10).await;
     }
     Ok(())
@@ -67,7 +67,7 @@ async fn find_leader(cluster: &Cluster<'_>) -> Option<(Node, u64)> {
     cluster.leader().and_then(|leader| Some((leader, cluster.health(leader)?.term)))
 }
 
-/// Waits until no earlier situation has left a trace. Returns the leader and its term.
+/// Waits until the effects of earlier scenarios are gone. Returns the leader and its term.
 pub(super) async fn calms_down(cluster: &Cluster<'_>) -> Result<(Node, u64)> {
     let deadline = cluster.context.now() + HEAL_MAX;
     loop {
@@ -77,7 +77,7 @@ pub(super) async fn calms_down(cluster: &Cluster<'_>) -> Result<(Node, u64)> {
         {
             return Ok(leader);
         }
-        ensure!(cluster.context.now() < deadline, "the cluster does not heal: {sentence}");
+        ensure!(cluster.context.now() < deadline, "the cluster did not heal: {sentence}");
         sleep(POLL_PAUSE).await;
     }
 }
@@ -91,23 +91,23 @@ async fn elects_after(cluster: &Cluster<'_>, old: u64) -> Result<u64> {
         if let Some(leader) = ready.find(|leader| leader.term > old) {
             return Ok(leader.term);
         }
-        ensure!(cluster.context.now() < deadline, "no leader is elected: {}", status(cluster).await?.1);
+        ensure!(cluster.context.now() < deadline, "no leader was elected: {}", status(cluster).await?.1);
         sleep(POLL_PAUSE / 10).await;
     }
 }
 
-/// If every sync takes longer than an election timeout, the status says so, and a dead leader is still replaced.
+/// If every fsync takes longer than an election timeout, the status says so, and a dead leader is still replaced.
 pub(super) async fn elects_on_slow_disks(cluster: &Cluster<'_>, dice: &Dice) -> Result<()> {
     let set_syncs = |time| {
         try_join_all(cluster.replicas.iter().map(move |node| Call::Set(node.host(), Setting::SyncTime(time)).send()))
     };
     let (leader, term) = calms_down(cluster).await?;
     let time = dice.millis(300..800);
-    cluster.context.tell(format_args!("all disks need {time:?} for a sync"));
+    cluster.context.tell(format_args!("all disks take {time:?} per fsync"));
     set_syncs(time).await?;
     sleep(4 * POLL_PAUSE).await;
     let (_, sentence) = status(cluster).await?;
-    ensure!(sentence.contains(" is slow ("), "the status does not name the slow disks: {sentence}");
+    ensure!(sentence.contains(" is slow ("), "the status does not report the slow disks: {sentence}");
 
     cluster.context.tell(format_args!("{leader} is killed"));
     let _down = cluster.stop(leader, Signal::Kill).await?;
@@ -117,7 +117,7 @@ pub(super) async fn elects_on_slow_disks(cluster: &Cluster<'_>, dice: &Dice) -> 
     set_syncs(HEALTHY_SYNC).await.map(drop)
 }
 
-/// An operator transfers the leadership to a follower with a very slow disk, which the leader may not know yet. The others
+/// An operator transfers leadership to a follower with a very slow disk, which the leader may not know yet. The others
 /// are a quorum, so trades must not wait for that disk.
 pub(super) async fn survives_a_transfer_to_a_slow_disk(
     cluster: &Cluster<'_>,
@@ -132,7 +132,7 @@ pub(super) async fn survives_a_transfer_to_a_slow_disk(
     Call::Set(slow.host(), Setting::SyncTime(time)).send().await?;
     // A replica knows how slow its disk is after a few syncs.
     sleep(time * dice.pick(&[0, 3, 3])).await;
-    context.tell(format_args!("{slow} needs {time:?} for a sync, and is to take over from {leader}"));
+    context.tell(format_args!("{slow} takes {time:?} per fsync; transferring leadership to it from {leader}"));
     let request = cluster.client.post(leader.url() + "/admin/transfer").json(&json!({ "to": slow.host().0 }));
     let transfer = request.timeout(HEAL_MAX).send();
     let trades = async {
@@ -153,7 +153,7 @@ pub(super) async fn survives_a_transfer_to_a_slow_disk(
     };
     // The transfer itself may succeed or fail.
     let (response, traded) = tokio::join!(transfer, trades);
-    context.tell(format_args!("the transfer has ended: {}", response?.text().await?));
+    context.tell(format_args!("the transfer ended: {}", response?.text().await?));
     traded?;
     context.count("transfers to slow disks", 1);
     Call::Set(slow.host(), Setting::SyncTime(HEALTHY_SYNC)).send().await?;
@@ -199,12 +199,12 @@ pub(super) async fn fails_over(cluster: &Cluster<'_>) -> Result<()> {
     let (leader, term) = find_leader(cluster).await.context("no leader")?;
     let followers: Vec<Node> = cluster.replicas.iter().copied().filter(|replica| *replica != leader).collect();
     let follower = context.dice("failover").pick(&followers);
-    context.tell(format_args!("{follower} does not hear {leader}"));
+    context.tell(format_args!("{follower} receives nothing from {leader}"));
     Call::Impair(0, vec![(leader.host(), follower.host())], Impairment::Cut).send().await?;
     sleep(POLL_PAUSE).await;
     Call::Mend(0).send().await?;
     sleep(POLL_PAUSE).await;
-    ensure!(find_leader(cluster).await == Some((leader, term)), "{follower} alone has deposed {leader}");
+    ensure!(find_leader(cluster).await == Some((leader, term)), "{follower} alone deposed {leader}");
 
     context.tell(format_args!("{leader} is killed"));
     let _down = cluster.stop(leader, Signal::Kill).await?;
@@ -215,7 +215,7 @@ pub(super) async fn fails_over(cluster: &Cluster<'_>) -> Result<()> {
         let response = cluster.client.get(frontend.url() + "/leader").timeout(FAILOVER_MAX / 5).send().await;
         ensure!(response.is_ok_and(|it| it.status().is_success()), "{frontend} does not know the new leader");
     }
-    // No request may fail while one replica is down, also after the leases of the old leader have ended.
+    // No request may fail while one replica is down, even after the old leader's leases expire.
     sleep(POLL_PAUSE * 3 / 2).await;
     Ok(())
 }
@@ -248,7 +248,7 @@ fn must_trade(cluster: &Cluster<'_>, faults: &Faults<'_>) -> bool {
 /// Checks that trades resume if they must, and that the status and `/readyz` say whether a trade can commit.
 pub(super) async fn hold_under_faults(cluster: &Cluster<'_>, clients: &Clients<'_>, faults: &Faults<'_>) -> Result<()> {
     let context = cluster.context;
-    context.tell("the current faults stay");
+    context.tell("the current faults persist");
     let deadline = context.now() + RESUME_MAX;
     let was_required = must_trade(cluster, faults);
     let mut contradictions = 0;
@@ -263,13 +263,13 @@ pub(super) async fn hold_under_faults(cluster: &Cluster<'_>, clients: &Clients<'
         context.tell(format_args!("  {seen}"));
         let is_true = is_available == trades && is_ready == trades;
         contradictions = if is_true { 0 } else { contradictions + 1 };
-        ensure!(contradictions < CONTRADICTIONS_MAX, "the status is not true: {seen}");
+        ensure!(contradictions < CONTRADICTIONS_MAX, "the status is incorrect: {seen}");
         let is_required = was_required && must_trade(cluster, faults);
         if is_true && (trades || !is_required) {
             context.count(if trades { "checks with trades" } else { "checks without trades" }, 1);
             return Ok(());
         }
-        ensure!(trades || !is_required || context.now() < deadline, "trades do not resume: {sentence}");
+        ensure!(trades || !is_required || context.now() < deadline, "trades did not resume: {sentence}");
         sleep(POLL_PAUSE).await;
     }
 }
@@ -277,7 +277,7 @@ pub(super) async fn hold_under_faults(cluster: &Cluster<'_>, clients: &Clients<'
 /// Waits until all faults have ended and the cluster is healthy. Returns false if it has no state to heal with.
 pub(super) async fn heals(cluster: &Cluster<'_>, clients: &Clients<'_>, faults: &Faults<'_>) -> Result<bool> {
     let context = cluster.context;
-    context.tell("no more faults begin");
+    context.tell("fault injection stops");
     let deadline = context.now() + HEAL_MAX;
     while !faults.have_ended() && context.now() < deadline {
         sleep(POLL_PAUSE / 10).await;
@@ -289,7 +289,7 @@ pub(super) async fn heals(cluster: &Cluster<'_>, clients: &Clients<'_>, faults: 
             return Ok(true);
         }
         if context.now() > deadline {
-            ensure!(!have_a_state(cluster, faults, &cluster.replicas), "the cluster does not heal: {sentence}");
+            ensure!(!have_a_state(cluster, faults, &cluster.replicas), "the cluster did not heal: {sentence}");
             context.count("runs that lost all usable states", 1);
             return Ok(false);
         }
@@ -297,25 +297,25 @@ pub(super) async fn heals(cluster: &Cluster<'_>, clients: &Clients<'_>, faults: 
     }
 }
 
-/// A hold that nobody touches ends soon after its deadline. The oracle checks that the same sweep ends all others that
-/// are due, and none before its time.
+/// An untouched hold expires soon after its deadline. The oracle checks that the same sweep expires all others that are
+/// due, and none early.
 pub(super) async fn holds_expire(cluster: &Cluster<'_>, clients: &Clients<'_>) -> Result<()> {
     let id = clients.abandon_a_hold().await?;
     let deadline = cluster.context.now() + EXPIRY_MAX;
     while clients.read(&format!("/baskets/{id}")).await?.is_none_or(|basket| basket["state"] != "expired") {
-        ensure!(cluster.context.now() < deadline, "hold {id} was made for a second, and has not expired");
+        ensure!(cluster.context.now() < deadline, "one-second hold {id} did not expire");
         sleep(POLL_PAUSE / 4).await;
     }
     Ok(())
 }
 
-/// The streams deliver all that other clients have seen so far. The oracle checks what they deliver.
+/// The streams deliver everything other clients have seen so far. The oracle checks what they deliver.
 pub(super) async fn streams_catch_up(cluster: &Cluster<'_>, clients: &Clients<'_>) -> Result<()> {
     let deadline = cluster.context.now() + RESUME_MAX;
     let order = clients.last_order.get();
     let event = clients.last_event.get();
     while clients.streamed_order.get() < order || clients.streamed_event.get() < event {
-        ensure!(cluster.context.now() < deadline, "the streams do not reach order {order} and event {event}");
+        ensure!(cluster.context.now() < deadline, "the streams did not reach order {order} and event {event}");
         sleep(POLL_PAUSE / 10).await;
     }
     Ok(())
@@ -326,7 +326,7 @@ pub(super) async fn oracle_agrees(cluster: &Cluster<'_>, clients: &Clients<'_>) 
     for replica in &cluster.replicas {
         let committed = cluster.observe(*replica).await.and_then(|health| health.committed);
         let copied = cluster.log.last_index();
-        ensure!(committed <= Some(copied + cluster.kept_entries), "the copy of the log has a gap after index {copied}");
+        ensure!(committed <= Some(copied + cluster.kept_entries), "the log copy has a gap after index {copied}");
     }
     bazaar_oracle::check(&cluster.log.commands()?, &clients.history())
 }
@@ -337,7 +337,7 @@ pub(super) async fn replicas_agree(cluster: &Cluster<'_>, clients: &Clients<'_>,
     // It reads all orders of all replicas, and so may find corruption that needs another repair.
     let deadline = context.now() + HEAL_MAX;
     while let (1.., output) = bazaar(context, "check").await? {
-        ensure!(context.now() < deadline, "bazaar check fails: {output}");
+        ensure!(context.now() < deadline, "bazaar check failed: {output}");
         sleep(2 * POLL_PAUSE).await;
     }
     let mut digests = Vec::new();
@@ -354,7 +354,7 @@ pub(super) async fn replicas_agree(cluster: &Cluster<'_>, clients: &Clients<'_>,
     }
     for (replica, DigestView { number, digest, .. }) in digests {
         let expected = model.digest_at(number as usize).map(|digest| digest.to_string());
-        ensure!(expected == Some(digest), "the first {number} orders of {replica} differ from those of the model");
+        ensure!(expected == Some(digest), "the first {number} orders of {replica} differ from the model's");
     }
     context.count("requests", clients.history().len());
     context.count("orders", model.orders.len());
@@ -384,7 +384,7 @@ async fn recovers(cluster: &Cluster<'_>, model: &Model, dice: &Dice) -> Result<(
         stopped.push(cluster.stop(*replica, signal).await?);
     }
     let spared_log = dice.pick(&cluster.replicas);
-    // After a crash, the files of a state are older, and only its own log is sure to have all entries since then.
+    // After a crash, the state files are stale, and only its own log is sure to have all entries since then.
     let spared_state = if has_crashed { spared_log } else { dice.pick(&cluster.replicas) };
     for (part, spared) in [(corruption::LOG, spared_log), (corruption::STATE, spared_state)] {
         for replica in cluster.replicas.iter().filter(|replica| **replica != spared) {
@@ -397,7 +397,7 @@ async fn recovers(cluster: &Cluster<'_>, model: &Model, dice: &Dice) -> Result<(
     let report = first_json(&output).unwrap_or_default();
     let orders = model.orders.len();
     let is_exact = report["orders"] == orders && report["digest"] == model.digest().to_string();
-    ensure!(is_exact, "a recovery does not have the {orders} orders of the model: {output}");
+    ensure!(is_exact, "the recovered data does not have the model's {orders} orders: {output}");
     context.count("recoveries", 1);
     Ok(())
 }

@@ -1,5 +1,5 @@
-//! What the driver can ask of the kernel. It connects to [`KERNEL`], and sends one call as JSON. The kernel
-//! closes the connection when it is done.
+//! The driver's calls to the kernel. The driver connects to [`KERNEL`], and sends one call as JSON. The kernel closes
+//! the connection when it is done.
 
 use std::{
     fmt,
@@ -22,7 +22,7 @@ pub(super) const KERNEL: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(10, 0, 0
 pub(crate) struct Host(pub(crate) u8);
 
 impl Host {
-    /// The machine of the driver and of the operator's commands. Its clock is right.
+    /// The machine that runs the driver and the operator's commands. Its clock is accurate.
     pub(crate) const DRIVER: Self = Self(100);
 
     pub(crate) fn ip(self) -> Ipv4Addr {
@@ -32,7 +32,7 @@ impl Host {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Call {
-    /// Done when the process has ended. The reply says how.
+    /// Completes when the process exits. The reply is its exit status.
     Run(Program),
     /// For the process of a machine that has only one.
     Signal(Host, Signal),
@@ -53,18 +53,18 @@ pub(crate) struct Program {
     pub(crate) variables: Vec<String>,
     /// The file to which stdout and stderr are appended.
     pub(crate) output: PathBuf,
-    /// The program may start again in its process, by an exec, only while one of these files exists.
+    /// The process may re-exec itself only while one of these files exists.
     pub(crate) restart_reasons: Vec<PathBuf>,
 }
 
 impl Program {
-    /// Starts it from a simulated process, and waits for its end.
+    /// Starts it from a simulated process, and waits for it to exit.
     pub(crate) async fn run(self) -> Result<Exit> {
-        Call::Run(self).send().await?.context("the kernel has not said how the process has ended")
+        Call::Run(self).send().await?.context("the kernel did not report the exit status")
     }
 }
 
-/// How a process has ended.
+/// How a process exited.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Exit {
     Code(i32),
@@ -72,17 +72,17 @@ pub(crate) enum Exit {
     Killed,
     /// By the signal with this number, such as SIGSEGV.
     Crashed(i32),
-    /// The kernel has ended it because it had none of its [`Program::restart_reasons`].
+    /// The kernel killed it because it had none of its [`Program::restart_reasons`].
     Restarted,
 }
 
 impl fmt::Display for Exit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Code(code) => write!(f, "has exited with code {code}"),
+            Self::Code(code) => write!(f, "exited with code {code}"),
             Self::Killed => f.write_str("was killed"),
-            Self::Crashed(signal) => write!(f, "has died of signal {signal}"),
-            Self::Restarted => f.write_str("has restarted itself"),
+            Self::Crashed(signal) => write!(f, "was killed by signal {signal}"),
+            Self::Restarted => f.write_str("restarted itself"),
         }
     }
 }
@@ -99,13 +99,13 @@ pub(crate) enum Signal {
 pub(crate) enum Setting {
     /// Without power, a machine neither sends nor receives packets. Its processes must be killed separately.
     Power(bool),
-    /// The speed of the monotonic clock and the wall clock; 100 is right.
+    /// The speed of the monotonic clock and the wall clock; 100 is nominal.
     ClockPercent(i64),
-    /// The mean duration of a sync.
+    /// Mean fsync latency.
     SyncTime(Duration),
     /// How late a thread can be woken.
     StallMax(Duration),
-    /// `None` is plenty. Writes do not use it up.
+    /// `None` means unlimited. Writes do not use it up.
     FreeBytes(Option<i64>),
 }
 
@@ -113,9 +113,9 @@ pub(crate) enum Setting {
 pub(crate) enum Impairment {
     Cut,
     Delay(Duration),
-    /// The share of the packets that TCP has to send again.
+    /// The fraction of packets that TCP must retransmit.
     Loss(f64),
-    /// Drops the packets that have more bytes than this.
+    /// Drops packets larger than this many bytes.
     Mtu(usize),
 }
 

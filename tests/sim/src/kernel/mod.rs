@@ -27,20 +27,20 @@ use self::{
 };
 use crate::shim::Shim;
 
-/// A time or a duration in nanoseconds. The true time begins at 0.
+/// A time or a duration in nanoseconds. True time starts at 0.
 type Nanos = i64;
 
 const RUNTIME: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/runtime.so"));
 const RUNTIME_FILE: &str = "runtime.so";
-/// The driver ends much earlier, because each of its waits has a limit.
+/// The driver exits much earlier, because all its waits have timeouts.
 const RUN_MAX: Nanos = 3_600_000_000_000;
-/// What a connection can hold in each direction; the seed chooses one. Messages are small in a simulated run, so only
-/// buffers that are smaller than real ones fill up.
+/// Connection buffer sizes per direction; the seed chooses one. Messages are small in a simulated run, so only buffers
+/// that are smaller than real ones fill up.
 const BUFFER_BYTES: [i64; 3] = [1 << 10, 8 << 10, 256 << 10];
 /// The index of the first process.
 const DRIVER: usize = 0;
 
-/// How a run has ended.
+/// The outcome of a run.
 #[derive(Debug)]
 pub(crate) struct Ended {
     pub(crate) simulated: Duration,
@@ -61,13 +61,13 @@ pub(crate) struct Kernel {
     network: Network,
     /// The sockets that are connected to the kernel itself.
     callers: BTreeSet<Socket>,
-    /// Calls wait until the turn of their process has ended.
+    /// Calls are deferred until the caller's turn ends.
     calls: Vec<(Socket, Call)>,
     trace: blake3::Hasher,
 }
 
 impl Kernel {
-    /// Runs `driver` in `directory` until it exits, and then kills all processes that it has started.
+    /// Runs `driver` in `directory` until it exits, and then kills all processes that it started.
     ///
     /// `programs` are the binaries that the driver will start. Nothing runs unless the kernel can control them all.
     pub(crate) fn run(seed: u64, directory: &Path, driver: &Program, binaries: &[PathBuf]) -> Result<Ended> {
@@ -118,7 +118,7 @@ impl Kernel {
             self.now = arrival;
             self.network.deliver_next();
         } else {
-            ensure!(time < RUN_MAX, "the driver waits for ever");
+            ensure!(time < RUN_MAX, "the driver is blocked forever");
             self.now = time;
             let process = self.processes.get_mut(&index).expect("it was just found");
             process.begin_turn(time, &self.machines[&process.host], self.buffer_bytes, self.rng.random())?;
@@ -199,7 +199,7 @@ impl Kernel {
         self.tell(caller.process, &Message::new(Kind::End, caller.id, 0));
     }
 
-    /// Removes a process, and kills it if it still runs.
+    /// Removes a process, and kills it if it is still running.
     fn end(&mut self, index: usize, exit: Exit) {
         let parent = self.processes.remove(&index).and_then(|process| process.parent);
         self.network.close_all(self.now, index);

@@ -17,7 +17,7 @@ use super::{
 
 /// The one-way delay of a healthy link.
 const LATENCY: Range<Nanos> = 50_000..500_000;
-/// The pause before a packet is sent again doubles from the first value to the second, as in Linux.
+/// The retransmission timeout doubles from the first value to the second, as in Linux.
 const RETRANSMIT_MIN: Nanos = 200_000_000;
 const RETRANSMIT_MAX: Nanos = 120_000_000_000;
 
@@ -58,11 +58,11 @@ pub(super) struct Network {
     ends: Vec<End>,
     by_socket: BTreeMap<Socket, usize>,
     listeners: BTreeMap<(Host, u16), Socket>,
-    /// When the first packet of each end that has any arrives.
+    /// The next arrival time for each end with packets in flight.
     arrivals: BTreeSet<(Nanos, usize)>,
     pub(super) impairments: BTreeMap<u64, (Vec<(Host, Host)>, Impairment)>,
     pub(super) unpowered: BTreeSet<Host>,
-    /// Messages for processes, which the kernel takes.
+    /// Messages for processes, drained by the kernel.
     pub(super) delivered: Vec<(usize, Message)>,
     pub(super) partial_writes: u64,
 }
@@ -82,7 +82,7 @@ impl Network {
         }
     }
 
-    /// Does what a process on `host` asks for one of its sockets.
+    /// Handles a socket operation from a process on `host`.
     pub(super) fn handle(&mut self, now: Nanos, host: Host, socket: Socket, message: Message) {
         // An address has the port in its lower 16 bits.
         let port = message.value as u16;
@@ -118,7 +118,7 @@ impl Network {
         }
     }
 
-    /// Resets the connections of a machine. Their peers learn it when they send the next packet.
+    /// Resets the connections of a machine. Their peers find out when they send the next packet.
     pub(super) fn reset_all(&mut self, host: Host) {
         let own = self.by_socket.values().filter(|end| self.ends[**end].host == host);
         for end in own.copied().collect::<Vec<_>>() {
@@ -132,7 +132,7 @@ impl Network {
             self.drop_packets(end);
         } else {
             self.send(now, end, Packet::Fin);
-            // A peer that waits for room must learn that nobody reads. Its next packet is answered with a reset.
+            // A peer blocked on buffer space must learn that nobody is reading. Its next packet triggers a reset.
             self.send(now, end, Packet::Room(UNLIMITED_ROOM));
         }
     }
@@ -229,7 +229,7 @@ impl Network {
         let Some(&listener) = self.listeners.get(&(self.ends[end].host, port)) else {
             return self.send(now, end, Packet::Reset(Errno::CONNREFUSED));
         };
-        // The sockets that a process makes itself have odd ids.
+        // Sockets created by the process itself have odd ids.
         let socket = Socket { process: listener.process, id: 2 * end as i64 };
         self.ends[end].socket = Some(socket);
         self.by_socket.insert(socket, end);

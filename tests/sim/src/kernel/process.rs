@@ -23,7 +23,7 @@ use super::{
 
 /// The wall clock at the start of every run: 2030-01-01.
 const EPOCH: Nanos = 1_893_456_000_000_000_000;
-/// What monotonic clocks show at the start. Programs subtract from them.
+/// The initial monotonic time. Nonzero, because processes subtract from it.
 const UPTIME: Nanos = 1_000_000_000_000;
 /// A turn takes microseconds of real time. This limit only ends a run in which a process spins or really blocks.
 const TURN_MAX: Duration = Duration::from_secs(60);
@@ -66,7 +66,7 @@ pub(super) struct Process {
     pub(super) host: Host,
     /// Waits for the exit code. The driver has none.
     pub(super) parent: Option<Socket>,
-    /// By the clock of the machine.
+    /// By the machine's clock.
     pub(super) deadline: Nanos,
     pub(super) inbox: Vec<u8>,
     pub(super) is_paused: bool,
@@ -77,7 +77,7 @@ pub(super) struct Process {
 }
 
 impl Process {
-    /// Starts the program in `directory`. Its first turn begins at once.
+    /// Starts the binary in `directory`. Its first turn starts immediately.
     pub(super) fn start(program: &Program, parent: Option<Socket>, directory: &Path, preload: &str) -> Result<Self> {
         let (channel, theirs) = UnixStream::pair()?;
         channel.set_read_timeout(Some(TURN_MAX))?;
@@ -111,7 +111,7 @@ impl Process {
         !self.has_started || self.restart_reasons.iter().any(|file| file.exists())
     }
 
-    /// Delivers the inbox. `seed` counts only in the first turn of a program.
+    /// Delivers the inbox. `seed` is used only in a binary's first turn.
     pub(super) fn begin_turn(&mut self, now: Nanos, machine: &Machine, buffer_bytes: i64, seed: i64) -> Result<()> {
         let Machine { sync_time, stall_max, free_bytes, .. } = *machine;
         let address = self.host.ip().to_bits().into();
@@ -129,7 +129,7 @@ impl Process {
         match Message::read(&mut self.channel) {
             Ok(message) => Ok(Some(message)),
             Err(error) if error.kind() == ErrorKind::WouldBlock => {
-                bail!("a process on {} spins, or waits for something that is not simulated", self.host.ip())
+                bail!("a process on {} is spinning, or blocked on something that is not simulated", self.host.ip())
             }
             Err(_) => Ok(None),
         }
@@ -137,7 +137,7 @@ impl Process {
 
     pub(super) fn wait(&mut self) -> Result<Exit> {
         let status = self.child.wait()?;
-        status.code().map(Exit::Code).or(status.signal().map(Exit::Crashed)).context("the process has not ended")
+        status.code().map(Exit::Code).or(status.signal().map(Exit::Crashed)).context("the process did not exit")
     }
 }
 

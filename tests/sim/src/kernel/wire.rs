@@ -4,9 +4,9 @@ use std::io::{self, Read};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// The program has started, perhaps by an exec.
+    /// The binary started, possibly through an exec.
     Start,
-    /// All threads wait. The value is the first deadline, by the clock of the machine.
+    /// All threads are blocked. The value is the earliest deadline, by the machine's clock.
     Idle,
     /// The value is an address.
     Listen,
@@ -17,14 +17,14 @@ pub(super) enum Kind {
     Accepted,
     /// From a process, the value is 1 if its write was cut short.
     Data,
-    /// The peer may send as many more bytes as the value says.
+    /// Flow control: the value is how many more bytes the peer may send.
     Room,
     /// The sender sends no more data.
     End,
     Close,
     /// The value is an `errno`.
     Failed,
-    /// The value is the number of the signal.
+    /// The value is the signal number.
     Signal,
 }
 

@@ -35,13 +35,13 @@ impl Shim {
     /// Whether this system has Linux and the GNU C library.
     pub const IS_SUPPORTED: bool = !LIBRARY.is_empty();
 
-    /// Puts the library into `directory`, unless it is there.
+    /// Puts the library into `directory`, unless it is already there.
     pub fn install(directory: &Path) -> Result<Self> {
         ensure!(Self::IS_SUPPORTED, "this needs Linux with the GNU C library");
         // The dynamic linker only warns about a library that it cannot preload, so no fault would be injected.
         ensure!(
             allows_execution(directory),
-            "{} is mounted with noexec; set TMPDIR to another place",
+            "{} is mounted with noexec; set TMPDIR to another directory",
             directory.display()
         );
         let shim = Self { directory: directory.join("shim") };
@@ -68,7 +68,7 @@ impl Shim {
         let preload = set("LD_PRELOAD", &self.library());
         ensure!(
             !preload.contains([' ', ':']),
-            "{preload} cannot contain a space or a colon; set TMPDIR to another place"
+            "{preload} cannot contain a space or a colon; set TMPDIR to another directory"
         );
         Ok([preload, set("SHIM_DIRECTORY", &directory), set("SHIM_DATA", &without_symlinks(data)?)])
     }
@@ -90,22 +90,22 @@ impl Shim {
         Ok(())
     }
 
-    /// Makes every sync of a process fail, or succeed again.
+    /// Makes a process's fsyncs fail, or succeed again.
     pub fn fail_syncs(&self, process: impl Display + Copy, fail: bool) -> Result<()> {
         self.set_control(process, "fail", fail.then_some(""))
     }
 
-    /// Delays every sync of a process by this time, or by none.
+    /// Sets or clears a process's fsync delay.
     pub fn slow_syncs(&self, process: impl Display + Copy, milliseconds: Option<u64>) -> Result<()> {
         self.set_control(process, "slow", milliseconds.map(|it| it.to_string()).as_deref())
     }
 
-    /// Makes every attempt of a process to create a hard link fail.
+    /// Makes hard link creation fail in a process.
     pub fn refuse_links(&self, process: impl Display + Copy) -> Result<()> {
         self.set_control(process, "nolinks", Some(""))
     }
 
-    /// Makes every attempt of a process to start a thread fail.
+    /// Makes thread creation fail in a process.
     pub fn refuse_threads(&self, process: impl Display + Copy) -> Result<()> {
         self.set_control(process, "nothreads", Some(""))
     }
@@ -123,7 +123,7 @@ impl Shim {
         Ok(i64::from_ne_bytes(reads))
     }
 
-    /// Lets a process of another user record its syncs too.
+    /// Lets another user's process record its syncs too.
     pub fn share_records(&self, process: impl Display + Copy) -> Result<()> {
         let records = File::create(self.controls(process).join("synced"))?;
         Ok(records.set_permissions(Permissions::from_mode(0o666))?)
@@ -156,7 +156,7 @@ impl Shim {
         Ok(lost)
     }
 
-    /// Lets everything in `data` count as synced.
+    /// Marks everything in `data` as synced.
     pub(crate) fn sync_all(&self, process: impl Display + Copy, data: &Path) -> Result<()> {
         Ok(fs::write(self.controls(process).join("synced"), power::records_of(data)?)?)
     }
@@ -173,7 +173,8 @@ pub(crate) fn allows_execution(_: &Path) -> bool {
     true
 }
 
-/// Spells a path as `/proc/self/fd` does, which is how the library recognizes a watched file. It need not exist yet.
+/// Normalizes a path as `/proc/self/fd` does, which is how the library recognizes a watched file. It need not exist
+/// yet.
 fn without_symlinks(path: &Path) -> Result<PathBuf> {
     path.canonicalize().or_else(|_| {
         let (parent, name) = path.parent().zip(path.file_name()).context("expected an absolute path")?;

@@ -1,4 +1,4 @@
-//! Simulates a power failure: removes what was not synced.
+//! Simulates a power failure: discards unsynced data.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -94,7 +94,7 @@ fn cut_file(path: &Path, synced: u64, written: u64, rng: &mut StdRng) -> Result<
     Ok(left)
 }
 
-/// Records that state everything in a directory is synced.
+/// Records that mark everything in a directory as synced.
 pub(super) fn records_of(data: &Path) -> Result<String> {
     let metadata = data.metadata()?;
     if !metadata.is_dir() {

@@ -28,7 +28,7 @@ pub struct Answer<'a> {
 #[derive(Debug)]
 pub struct Document {
     value: Value,
-    /// By schema. Each is compiled when it is first needed.
+    /// Keyed by schema and compiled lazily.
     validators: Mutex<HashMap<Value, Validator>>,
 }
 
@@ -61,7 +61,7 @@ impl Document {
         &self.value
     }
 
-    /// Method in lower case, path and description of each operation.
+    /// Each operation's lower-case method, path and description.
     pub fn operations(&self) -> impl Iterator<Item = (&str, &str, &Value)> {
         self.paths().flat_map(|(path, item)| {
             let operations = item.as_object().into_iter().flatten();
@@ -81,7 +81,7 @@ impl Document {
         if path == "/" || PAGES.iter().any(|page| path.starts_with(page)) || is_legacy {
             return Ok(());
         }
-        // The public listener ignores a slash at the end.
+        // The public listener ignores a trailing slash.
         let without_slash = || self.item(path.strip_suffix('/').filter(|_| answer.status != 404)?);
         let Some(item) = self.item(path).or_else(without_slash) else {
             return check_rejection(answer, 404, "not_found");
@@ -176,8 +176,8 @@ fn forbid_other_fields(schema: &mut Value) {
     }
 }
 
-/// All operations share the schema of errors. Checks what is special to this operation: the description of the response
-/// names the kinds.
+/// All operations share one error schema. This checks the operation-specific part: the error kinds listed in the
+/// response description.
 fn check_error(method: &str, response: &Value, answer: &Answer<'_>) -> Result<()> {
     for (header, status) in [("retry-after", 503), ("allow", 405), ("www-authenticate", 401)] {
         let is_expected = answer.status == status;

@@ -8,7 +8,7 @@ use super::Document;
 /// The request fields that may be null. Generated clients send null for each of them that the caller omits. So add a
 /// field only if null means the same as leaving it out, and if leaving it out lifts no limit.
 const NULLABLE: [&str; 7] = ["key", "reference", "account", "price", "on_hand", "quantity", "open"];
-/// The results of a batch have no tag. Instead, the API guarantees that none ever has both of these fields.
+/// Batch results are untagged. Instead, the API guarantees that none has both of these fields.
 const EXCLUSIVE: [&str; 2] = ["transaction_number", "error"];
 
 impl Document {

@@ -18,11 +18,11 @@ use reqwest::{
 pub use self::document::{Answer, Document};
 use crate::wait::{POLL_INTERVAL, WAIT_MAX};
 
-/// The descriptions read so far, by listener; `None` if a listener has none.
+/// Cached descriptions by listener; `None` if a listener has none.
 static DOCUMENTS: Mutex<BTreeMap<String, Option<Arc<Document>>>> = Mutex::new(BTreeMap::new());
 
-/// Call this for a new listener on a port that the system has chosen. Under `cargo test`, all tests share one process, and
-/// the port may have belonged to a listener with another description.
+/// Call this for a new listener on an ephemeral port. Under `cargo test`, all tests share one process, and the port may
+/// have belonged to a listener with a different description.
 pub fn forget(listener: SocketAddr) {
     DOCUMENTS.lock().remove(&format!("http://{listener}"));
 }
@@ -37,7 +37,7 @@ pub async fn send(request: RequestBuilder) -> Result<Response> {
     Ok(rebuild(status, headers, body))
 }
 
-/// Sends a request for an endless stream of text, and checks everything except the text.
+/// Requests an endless text stream and checks everything except the body.
 pub async fn open(request: RequestBuilder) -> Result<Response> {
     let (request, response) = SentRequest::send(request).await?;
     request.check(response.status(), response.headers(), b"").await?;
@@ -56,7 +56,7 @@ enum Description {
     Of(Arc<Document>),
     /// The listener has no description, or no process listens any more.
     None,
-    /// The sender of the request may not read it.
+    /// The caller is not authorised to read it.
     Refused,
 }
 
@@ -110,8 +110,8 @@ impl SentRequest {
         Ok(shared.map_or(Description::None, Description::Of))
     }
 
-    /// Gets a URL with the credentials of the request. Returns `None` if the connection is refused, since the process
-    /// may have been killed after it responded.
+    /// Fetches a URL with the request's credentials. Returns `None` if the connection is refused, since the process may
+    /// have been killed after it responded.
     async fn fetch(&self, url: &str) -> Result<Option<Response>> {
         let deadline = Instant::now() + WAIT_MAX;
         loop {

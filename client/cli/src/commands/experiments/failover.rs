@@ -239,7 +239,7 @@ impl Report for FailoverReport {
 /// data differ.
 pub async fn run(context: &Context, args: FailoverArgs) -> Result<()> {
     if args.how == How::Transfer && args.victim != Victim::Leader {
-        bail!(CliError::new(Exit::Usage, "only a leader can transfer its leadership; use --victim leader"));
+        bail!(CliError::new(Exit::Usage, "only a leader can transfer leadership; use --victim leader"));
     }
     if let Some(directory) = &args.out {
         make_directory(directory)?;

@@ -185,7 +185,7 @@ pub async fn replace(context: &Context, id: ReplicaId) -> Result<()> {
 /// majority without it, and the user may change the members.
 pub async fn must_be_expendable(context: &Context, id: ReplicaId) -> Result<()> {
     let cluster = Cluster::new(context)?;
-    // List the members only to fail fast if no replica responds or access is denied. The next request would first
+    // List the members only to fail fast if no replica is responding or access is denied. The next request would first
     // wait for a leader.
     cluster.list().await?;
     if !cluster.current().await?.iter().any(|member| member.id == id) {
@@ -225,7 +225,7 @@ impl Cluster {
             // This replica reports its last known leader, but no leader responded. So show no leader.
             return Ok(Members { leader: None, ..members });
         }
-        bail!(CliError::new(Exit::Unavailable, format!("no replica responds; see {}", hint::quoted("status"))))
+        bail!(CliError::new(Exit::Unavailable, format!("no replica is responding; see {}", hint::quoted("status"))))
     }
 
     /// Reads the members from the leader, and waits for an election if necessary. Decisions must use this list, because
@@ -241,7 +241,7 @@ impl Cluster {
             match replica.health().await {
                 Ok(health) if health.role == Role::Leader && health.ready => return Ok(replica),
                 Err(failure) if failure.is_denied() => {
-                    why = format!("replica {} may lead: {}", replica.id, with_hint(&failure))
+                    why = format!("replica {} may be the leader: {}", replica.id, with_hint(&failure))
                 }
                 Ok(_) | Err(_) => {}
             }
@@ -278,7 +278,8 @@ impl Cluster {
         }
         // The operator has usually just started it.
         let health = retrying(START_TIMEOUT, || replica.health()).await.result.map_err(|failure| {
-            let why = format!("replica {id} does not respond ({failure}); start it with an empty data directory first");
+            let why =
+                format!("replica {id} is not responding ({failure}); start it with an empty data directory first");
             CliError::caused_by(&failure, why)
         })?;
         // If the replica is a learner, an earlier replacement was interrupted, and this one resumes it.

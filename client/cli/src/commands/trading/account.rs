@@ -1,4 +1,4 @@
-//! `bazaar account`: shows what an account owns and holds.
+//! `bazaar account`: shows what an account owns and has on hold.
 
 use anyhow::Result;
 use bazaar_protocol::api::baskets::{AccountView, PositionView};

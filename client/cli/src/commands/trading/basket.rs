@@ -89,7 +89,7 @@ enum BasketCommand {
     /// Release what a hold has reserved.
     #[command(after_help = "Examples:\n  bazaar basket cancel 5")]
     Cancel(SettleArgs),
-    /// Change a hold's lines, deadline or both. Units that stay in the hold keep their price.
+    /// Change a hold's lines, expiry or both. Units that stay in the hold keep their price.
     #[command(
         override_usage = "bazaar basket change [OPTIONS] <ID> [LINE]...",
         after_help = "Examples:\n  bazaar basket change 5 buy GameStart 1\n  bazaar basket change 5 --hold-seconds 600"
@@ -149,7 +149,7 @@ struct ChangeArgs {
     /// Read the lines from a text file, or '-' for stdin.
     #[arg(long)]
     file: Option<PathBuf>,
-    /// The new deadline, counted from now.
+    /// The new expiry, counted from now.
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(1..=i64::from(HOLD_SECONDS_MAX)))]
     hold_seconds: Option<u32>,
 }
@@ -227,7 +227,7 @@ async fn create(context: &Context, args: NewArgs) -> Result<()> {
     change.print(context, &sent.map_err(|error| name_lines(context, error, &numbers, &body.lines))?)
 }
 
-/// Runs `bazaar basket change`: changes a hold's lines, deadline or both.
+/// Runs `bazaar basket change`: changes a hold's lines, expiry or both.
 async fn change_hold(context: &Context, args: ChangeArgs) -> Result<()> {
     let ChangeArgs { basket: SettleArgs { id, key }, words, file, hold_seconds } = args;
     let has_lines = file.is_some() || !words.is_empty();
@@ -353,13 +353,13 @@ impl Report for BasketReturn {
 
 impl Report for Changed<'_, BasketReturn> {
     fn to_text(&self, colour: bool) -> String {
-        self.data.to_text(colour) + if self.replayed { " (this key was used before; nothing changed)" } else { "" }
+        self.data.to_text(colour) + if self.replayed { " (duplicate key; nothing changed)" } else { "" }
     }
 }
 
 impl Report for Changed<'_, BasketView> {
     fn to_text(&self, colour: bool) -> String {
-        let note = if self.replayed { " (used before; this is the basket's current state)" } else { "" };
+        let note = if self.replayed { " (duplicate key; current state shown)" } else { "" };
         format!("{}, key {}{note}", self.data.to_text(colour), self.data.key)
     }
 }

@@ -51,7 +51,7 @@ struct QueryReport {
 
 impl Report for QueryReport {
     fn to_text(&self, colour: bool) -> String {
-        let note = if self.stale { "\nthese values may be outdated" } else { "" };
+        let note = if self.stale { "\nthese values may be stale" } else { "" };
         let text = with_repeats(stocks_table([&self.stock], colour) + note, self.repeated.as_ref(), colour);
         match &self.repeated {
             Some(Repeated { count, .. }) => {

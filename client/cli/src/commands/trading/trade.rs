@@ -129,8 +129,8 @@ fn line(order: &OrderView, is_replay: bool) -> String {
         Side::Sell if order.returns.is_some() => "returned",
         Side::Sell => "sold",
     };
-    let note = if is_replay { " (used before; this is the original order)" } else { "" };
-    let of = order.returns.map_or_else(String::new, |number| format!(" of order {number}"));
+    let note = if is_replay { " (duplicate key; original order shown)" } else { "" };
+    let of = order.returns.map_or_else(String::new, |number| format!(" from order {number}"));
     let account = order.account.as_ref().map_or_else(String::new, |account| format!(", account {account}"));
     let restock = if order.restock == Some(false) { ", not restocked" } else { "" };
     format!("order {number}: {done} {quantity} {name}{of} at {price}{restock}{account}, key {key}{note}")

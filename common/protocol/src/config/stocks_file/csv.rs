@@ -18,7 +18,7 @@ pub(super) fn entries(
     faults: &mut Faults,
 ) -> Result<(Vec<RawStock>, Vec<String>), ConfigError> {
     if let Some(field) = FIELDS.iter().find(|field| renamed.iter().filter(|(of, _)| of == *field).count() > 1) {
-        return Err(ConfigError(format!("--column names several columns for {field}; choose one")));
+        return Err(ConfigError(format!("--column specifies multiple columns for {field}; choose one")));
     }
     // The column name to look for, for each of `FIELDS`. The first three are the name, the price and the quantity.
     let mut names = FIELDS.map(|field| renamed.iter().find(|(of, _)| of == field).map_or(field, |(_, name)| name));

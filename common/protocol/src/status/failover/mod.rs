@@ -190,7 +190,7 @@ impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let replica = format_args!("replica {}", self.replica);
         match &self.action {
-            Action::Isolated => write!(f, "{replica} was cut off from the other replicas"),
+            Action::Isolated => write!(f, "{replica} was isolated from the other replicas"),
             Action::Noticed { leader, exited } => {
                 let sign = if *exited { "has exited" } else { "is silent" };
                 write!(f, "{replica} noticed that the leader, replica {leader}, {sign}")
@@ -211,7 +211,7 @@ impl fmt::Display for Step {
             }
             Action::CaughtUp(result) => write!(f, "{replica} {result}"),
             Action::Healed => write!(f, "{replica} was reconnected"),
-            Action::Restarted => write!(f, "{replica} was started again"),
+            Action::Restarted => write!(f, "{replica} restarted"),
             Action::SteppedDown { term } => write!(f, "{replica} learned of term {term}, and became a follower"),
             Action::Truncated { first, last } if first == last => {
                 write!(f, "{replica} removed uncommitted entry {first} from its log")

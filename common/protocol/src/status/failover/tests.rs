@@ -6,7 +6,7 @@ fn voted(candidate: ReplicaId, term: u64) -> EventDetails {
     Voted { candidate, term, is_pre_vote: false }
 }
 
-/// Replica 3 leads term 7 and is killed, and replica 2 takes over. Each event has its replica, its time and its term.
+/// Replica 3 leads term 7 and is killed; replica 2 takes over. Each event has a replica, a time and a term.
 fn crash() -> Vec<Recorded> {
     vec![
         (1, 100, 7, LeaderChanged { leader: Some(3) }),
@@ -123,7 +123,7 @@ fn the_story_of_a_cut_ends_when_the_old_leader_has_returned() {
         (3, 12_003, 8, SteppedDown { successor: Some(2) }),
         (3, 15_000, 8, Started { starts: 2 }),
     ]);
-    assert_eq!(steps[0], "8650 replica 3 was cut off from the other replicas");
+    assert_eq!(steps[0], "8650 replica 3 was isolated from the other replicas");
     let end = [
         "12000 replica 3 was reconnected",
         "12003 replica 3 learned of term 8, and became a follower",
@@ -172,12 +172,12 @@ fn the_story_goes_on_until_the_old_leader_has_caught_up() {
         (3, 12_010, 8, LeaderChanged { leader: Some(2) }),
         (3, 12_030, 8, SnapshotInstalled { from: 2, index: 490, bytes: 1 }),
         (3, 12_040, 8, caught_up(true, 10)),
-        // A later return in the same term is another story.
+        // A later return in the same term is a separate incident.
         (3, 15_000, 8, Resumed),
         (3, 15_010, 8, caught_up(false, 0)),
     ]);
     let end = [
-        "12000 replica 3 was started again",
+        "12000 replica 3 restarted",
         "12010 replica 3 learned of term 8, and became a follower",
         "12030 replica 3 installed a snapshot up to entry 490 from replica 2",
         "12040 replica 3 caught up in 30 ms by snapshot and entries 491 to 500",
@@ -198,7 +198,8 @@ fn only_the_first_frontend_is_shown_and_never_before_the_first_commit() {
 
 #[test]
 fn a_late_election_names_the_lost_quorum_and_the_return_that_restored_it() {
-    for (event, sentence) in [(Started { starts: 2 }, "started again"), (Resumed, "resumed"), (Healed, "reconnected")] {
+    let cases = [(Started { starts: 2 }, "restarted"), (Resumed, "was resumed"), (Healed, "was reconnected")];
+    for (event, sentence) in cases {
         let steps = story(vec![
             (1, 1_000, 7, QuorumLost),
             (2, 2_000, 7, QuorumLost),
@@ -208,7 +209,7 @@ fn a_late_election_names_the_lost_quorum_and_the_return_that_restored_it() {
         ]);
         let start = [
             "2000 replica 2 could not reach a majority: the quorum was lost",
-            &format!("8900 replica 1 was {sentence}"),
+            &format!("8900 replica 1 {sentence}"),
             "9002 replica 2 reached a majority again: the quorum was restored",
         ];
         assert_eq!(steps[..3], start);

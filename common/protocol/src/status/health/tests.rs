@@ -1,4 +1,4 @@
-//! Tests of the assessment, with reports that the tests write.
+//! Tests the health assessment with hand-written reports.
 
 use crate::api::{ReplicaProblem, ServiceAddress};
 
@@ -286,7 +286,7 @@ fn replicas_that_can_elect_nobody_are_not_said_to_hold_an_election() {
 fn a_slow_disk_is_named_with_and_without_a_leader() {
     let mut slow = follower(1);
     slow.health.as_mut().unwrap().sync_ms = 400;
-    let remark = "the disk of replica 1 is slow (400 ms per fsync)";
+    let remark = "replica 1's disk is slow (400 ms per fsync)";
     let found = assess(&[slow.clone(), follower(2), leader()], None, &ready());
     assert!(found.state == ClusterState::Healthy && found.sentence.contains(remark), "{}", found.sentence);
     let found = assess(&[slow, follower(2), down(3, "connection refused")], None, &ready());

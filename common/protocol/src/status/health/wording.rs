@@ -40,7 +40,7 @@ fn headline(verdict: Verdict<'_>) -> Option<String> {
             format!("replica {} leads term {} but does not accept trades yet", leader.id, leader.term)
         }
         Verdict::NoSpace { leader } => {
-            format!("replica {} leads, but too few replicas have space on their disks", leader.id)
+            format!("replica {} leads, but too few replicas have free disk space", leader.id)
         }
         Verdict::NoFrontend { leader } => format!("replica {} leads, but no frontend accepts trades", leader.id),
         Verdict::Trading { leader, leads_for, spare } => {
@@ -78,8 +78,8 @@ impl fmt::Display for Finding<'_> {
             Self::Election => f.write_str("an election is in progress"),
             Self::Catalog(reason) => write!(f, "catalog: {reason}"),
             Self::Frontend { address, problem } => write!(f, "frontend {address}: {problem}"),
-            Self::CatalogLink(id) => write!(f, "the catalog loses contact with replica {id}"),
-            Self::SlowDisk { id, sync_ms } => write!(f, "the disk of replica {id} is slow ({sync_ms} ms per fsync)"),
+            Self::CatalogLink(id) => write!(f, "the catalog keeps losing contact with replica {id}"),
+            Self::SlowDisk { id, sync_ms } => write!(f, "replica {id}'s disk is slow ({sync_ms} ms per fsync)"),
             Self::Far { from, to, round_trip_ms } => write!(f, "{from} is {round_trip_ms:.0} ms from {to}"),
         }
     }

@@ -113,7 +113,7 @@ impl Ca {
             // If even the current CA certificates reject `own`, the new ones cannot make things worse, so accept them.
             if self.check(own).is_ok() {
                 new.check(own).context(
-                    "they would reject the certificate of this process; see \"Replace the CA\" in \
+                    "they would reject this process's certificate; see \"Replace the CA\" in \
                      docs/guides/security.md, or restart all processes",
                 )?;
             }

@@ -124,7 +124,7 @@ fn identity_of(connection: &rustls::ServerConnection) -> io::Result<Identity> {
     identity.ok_or_else(|| {
         io::Error::new(
             io::ErrorKind::PermissionDenied,
-            "the client's certificate does not name a process of this cluster",
+            "the client's certificate does not identify a process in this cluster",
         )
     })
 }

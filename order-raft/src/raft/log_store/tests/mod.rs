@@ -1,4 +1,4 @@
-//! Tests of the log store on a real database.
+//! Log store tests against a real database.
 
 mod write_order;
 
@@ -157,7 +157,7 @@ async fn pages_and_scrubs_continue_where_the_byte_limit_has_cut_them() {
     // Three of these fit into one step.
     let entries = Vec::from_iter((0..11).map(|index| normal(1, index, MESSAGE_ENTRIES_BYTES_MAX / 4)));
     append(&mut open(&directory), entries[..5].to_vec()).await;
-    // Only the entries from 5 on are in the cache.
+    // Only entries 5 and later are cached.
     let mut log = open(&directory);
     append(&mut log, entries[5..].to_vec()).await;
     let pages = [None, Some(2), Some(5), Some(8), Some(10)].map(|after| indexes(&log.entries(after, 100).unwrap()));
@@ -202,7 +202,7 @@ async fn the_error_for_a_missing_entry_names_the_log_and_the_index() {
     assert_eq!(*fatal.lock(), [Fault::corrupt(error)]);
 }
 
-/// Opens a log, and collects its fatal errors.
+/// Opens a log and collects its fatal errors.
 fn open_collecting_errors(directory: &TempDir) -> (LogStore, Arc<Mutex<Vec<Fault>>>) {
     let fatal = Arc::new(Mutex::new(Vec::new()));
     let errors = Arc::clone(&fatal);
@@ -216,7 +216,7 @@ async fn reading_a_corrupt_file_is_fatal_and_the_error_says_what_to_do() {
     let mut log = open(&directory);
     append(&mut log, (0..200).map(|index| normal(1, index, 1_000))).await;
     drop(log);
-    // Opening the log again moves the entries from the write-ahead log to an SST file.
+    // Reopening the log moves the entries from the write-ahead log to an SST file.
     drop(open(&directory));
     let file = largest_sst(&path(&directory));
     let mut bytes = std::fs::read(&file).unwrap();
@@ -244,7 +244,7 @@ async fn a_log_without_its_first_entry_does_not_open() {
     drop(log);
     remove_entry(&directory, 0);
     let error = LogStore::open(&path(&directory), |_| {}).unwrap_err().to_string();
-    assert!(error.contains("it begins with entry 1 instead of 0"), "{error}");
+    assert!(error.contains("it starts at entry 1 instead of 0"), "{error}");
 }
 
 fn remove_entry(directory: &TempDir, index: u64) {
@@ -364,7 +364,7 @@ fn only_a_log_that_never_had_a_sync_mark_opens_without_one() {
     drop(open(&directory));
     std::fs::remove_file(directory.path().join(SYNC_MARK_FILE)).unwrap();
     let fault = Fault::within(&LogStore::open(&path(&directory), |_| {}).unwrap_err());
-    assert_eq!(fault, Some(corrupt(&path(&directory), "the file 'synced' beside it is missing").into()));
+    assert_eq!(fault, Some(corrupt(&path(&directory), "its 'synced' file is missing").into()));
 }
 
 impl LogStore {

@@ -1,5 +1,5 @@
-//! Checks the order of the log's writes and syncs. Each sync stops until the test lets it go on, and reports what a
-//! crash at that moment could leave on the disk.
+//! Checks the order of the log's writes and syncs. Each sync blocks until the test resumes it, and reports what a
+//! crash at that moment could leave on disk.
 
 use std::{pin::pin, sync::mpsc};
 
@@ -14,7 +14,7 @@ struct Written {
     term: u64,
     purged: Option<LogId>,
     has_owner: bool,
-    /// The content of the mark's file.
+    /// The contents of the sync mark file.
     mark: SyncMark,
 }
 
@@ -45,7 +45,7 @@ impl Disk {
         self.finish.send(()).unwrap();
     }
 
-    /// Runs `operation`, and returns the syncs for which it has waited.
+    /// Runs `operation` and returns the syncs it waited for.
     async fn syncs_of(&mut self, operation: impl Future<Output = io::Result<()>>) -> Vec<Written> {
         let mut operation = pin!(operation);
         let mut syncs = Vec::new();
@@ -65,13 +65,13 @@ impl Disk {
 struct SlowLog {
     disk: Disk,
     log: LogStore,
-    /// What the log had when [`Self::open`] returned.
+    /// The log's state when [`Self::open`] returned.
     before: Written,
     _directory: TempDir,
 }
 
 impl SlowLog {
-    /// Opens a log with a vote of term 2 and the entries 0 to 5 of that term, all of them durable.
+    /// Opens a log with a vote for term 2 and entries 0 to 5 of that term, all durable.
     async fn open() -> Self {
         let directory = TempDir::new().unwrap();
         let (begin, begun) = unbounded_channel();
@@ -97,12 +97,12 @@ fn vote(term: u64) -> Vote {
     Vote::new(term, RaftId::initial(1))
 }
 
-/// The mark of a log whose last entry has the term 2.
+/// The sync mark of a log whose last entry is from term 2.
 fn mark(term: u64, index: u64) -> SyncMark {
     SyncMark { term, last: Some(log_id(2, index)) }
 }
 
-/// Appends entries of term 2, and returns the receiver of their acknowledgement.
+/// Appends entries of term 2 and returns a receiver for their acknowledgement.
 async fn append(log: &mut LogStore, indexes: std::ops::RangeInclusive<u64>) -> oneshot::Receiver<io::Result<()>> {
     let (sender, receiver) = TypeConfig::oneshot();
     log.append(indexes.map(|index| blank(2, index)), IOFlushed::signal(sender)).await.unwrap();
@@ -188,7 +188,7 @@ async fn the_files_of_purged_entries_are_deleted_only_after_the_purge_is_synced(
     assert_eq!(log.file_bytes().unwrap(), 0);
 }
 
-/// A log that began with an entry of a later term than its vote could elect a leader whose log ids go backwards.
+/// A log starting with an entry from a later term than its vote could elect a leader whose log ids go backwards.
 #[tokio::test]
 async fn a_log_that_meets_a_newer_state_syncs_the_vote_then_the_truncation_then_the_purge() {
     let SlowLog { disk, log, before, .. } = &mut SlowLog::open().await;
@@ -198,6 +198,6 @@ async fn a_log_that_meets_a_newer_state_syncs_the_vote_then_the_truncation_then_
     let lowering = Written { mark: mark(3, 5), ..voted.clone() };
     let truncated = Written { entries: vec![0, 1, 2, 3], mark: mark(3, 3), ..voted.clone() };
     let purged = Written { entries: Vec::new(), purged: Some(last), ..truncated.clone() };
-    // The deletion of the purged files may have a sync of its own.
+    // Deleting the purged files may trigger a separate sync.
     assert_eq!(syncs[..syncs.len().min(4)], [voted, lowering, truncated, purged]);
 }

@@ -15,8 +15,7 @@ use bazaar_fuzz::{TARGETS, Target};
 const TARGET_NAME: &str = "BAZAAR_FUZZ_TARGET";
 /// If this environment variable names a directory, the target first writes its seeds there.
 const SEEDS: &str = "BAZAAR_FUZZ_SEEDS";
-/// Memory that a decoder may use for any input: buffers, and up to 1 MiB that serde allocates in advance for each
-/// nested list.
+/// Memory that a decoder may use for any input: buffers, and up to 1 MiB that serde preallocates for each nested list.
 const MEMORY_BYTES: usize = 4 << 20;
 /// Additional memory for each byte of input. A decoded value is larger than its record: one byte can become a decision
 /// of 40 bytes, and a growing list is copied.
@@ -34,7 +33,7 @@ fn begin() {
     };
     TARGET.get_or_init(|| found);
     let Some(directory) = env::var_os(SEEDS) else { return };
-    fs::create_dir_all(&directory).expect("the directory for seeds can be created");
+    fs::create_dir_all(&directory).expect("the seed directory can be created");
     for (number, seed) in (found.seeds)().iter().enumerate() {
         fs::write(Path::new(&directory).join(format!("seed-{number:02}")), seed).expect("a seed can be written");
     }

@@ -230,7 +230,7 @@ mod tests {
 
     use super::*;
 
-    /// Each repeat has two lookups, one of them a cache hit, and perhaps a trade.
+    /// Each run has two lookups, one of them a cache hit, and optionally a trade.
     fn point(cache: Cache, repeats: &[(u64, Option<u64>)]) -> Point {
         let request = |retries, millis| Attempted { result: Ok(()), retries, elapsed: Duration::from_millis(millis) };
         let mut measurements = Measurements::default();

@@ -41,7 +41,7 @@ impl Tour<'_> {
         let stock = self.stock;
         let introduction = format!(
             "Clients send their trades to the frontend, an HTTP server, which forwards them to the replicas. We buy \
-             {QUANTITY} shares of {stock}, then retry the same trade. Both requests have the same idempotency \
+             {QUANTITY} units of {stock}, then retry the same trade. Both requests have the same idempotency \
              key, so the second one buys nothing."
         );
         self.console.chapter("1 of 7: Make a trade", &introduction).await?;
@@ -98,9 +98,9 @@ impl Tour<'_> {
         self.console
             .text(&format!(
                 "Entry {index} created order {number}, and {equal} of {count} replicas have it. The entry is committed: a \
-             majority (a quorum) of at least {majority} replicas has written it to disk. It can never be lost, and \
-             only then did the client get its response. The entry is from term {term}. A term is a numbered period \
-             with at most one leader, and each election starts a higher one."
+             majority (a quorum) of at least {majority} replicas has written it to disk. It can no longer be lost. \
+             The client got its response only after the commit. The entry is from term {term}. A term is a numbered \
+             period with at most one leader, and each election starts a higher one."
             ))
             .await?;
         self.guarantee("a majority stores every acknowledged trade", equal > count / 2, details);
@@ -163,9 +163,9 @@ impl Tour<'_> {
     /// Explains why replica `id` won `term` and shows the term's first log entry.
     async fn explain_election(&self, id: ReplicaId, term: u64) -> Result<()> {
         self.console.text(&format!(
-            "With its own vote, replica {id} got a majority. Each replica has one vote per term, so a term cannot have \
-             two leaders. A replica refuses its vote if its own log is newer than the candidate's: if it ends in a \
-             higher term, or is longer and ends in the same term. Every committed entry is on a majority, and two \
+            "Counting its own vote, replica {id} got a majority. Each replica has one vote per term, so a term cannot \
+             have two leaders. A replica refuses its vote if its own log is newer than the candidate's: if it ends in \
+             a higher term, or is longer and ends in the same term. Every committed entry is on a majority, and two \
              majorities always share a replica. So the winner has all committed entries."
         ))
         .await?;

@@ -38,7 +38,7 @@
 //! $ bazaar buy demo-3fa91c 3 --key tour-12
 //!   order 1: bought 3 demo-3fa91c at 1.00, key tour-12
 //! $ bazaar buy demo-3fa91c 3 --key tour-12
-//!   order 1: bought 3 demo-3fa91c at 1.00, key tour-12 (used before; this is the original order)
+//!   order 1: bought 3 demo-3fa91c at 1.00, key tour-12 (duplicate key; original order shown)
 //! ```
 //!
 //! Then it sends the trade a third time itself. The guarantee "a retry does not trade twice" passes if that response is

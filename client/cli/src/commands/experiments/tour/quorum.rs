@@ -21,8 +21,8 @@ impl Tour<'_> {
         let ids: Vec<ReplicaId> = self.replicas.iter().map(|replica| replica.id).collect();
         let victims = victims(&ids, leader);
         let introduction = format!(
-            "Without {} of {} replicas, the leader cannot commit anything. We kill them and buy at once. The frontend \
-             retries until its deadline, so this takes a while.",
+            "With {0} of {1} replicas down, the leader cannot commit anything. We kill {0} followers, then \
+             immediately try to buy. The frontend retries until its deadline, so this takes a while.",
             victims.len(),
             ids.len()
         );
@@ -54,8 +54,8 @@ impl Tour<'_> {
         let told = match &entry {
             Some(entry) => {
                 self.show_log(leader, entry.index, 1).await?;
-                "No majority has this entry, so it is not committed. It may be committed later or overwritten, \
-                 so the outcome of the trade is unknown."
+                "This entry has not reached a majority, so it is not committed. It may be committed later or \
+                 overwritten, so the outcome of the trade is unknown."
             }
             None => "The leader had already noticed its unacknowledged heartbeats and did not append the trade.",
         };

@@ -131,7 +131,8 @@ impl NewCluster<'_> {
 
         let obstacles = obstacles.join(", ");
         if is_denied {
-            let why = format!("cannot ask the running replicas for their orders ({obstacles}); fix that, or stop them");
+            let why =
+                format!("cannot query the running replicas for their orders ({obstacles}); fix that, or stop them");
             bail!(CliError::new(Exit::Refused, why));
         }
 
@@ -151,7 +152,7 @@ impl NewCluster<'_> {
             0 => format!("any orders after number {}", self.restored.orders),
             _ => format!("at least {}", counted(lost_min, "acknowledged order")),
         };
-        let description = format!("{lost} would be lost; too few replicas can say how many ({obstacles})");
+        let description = format!("{lost} would be lost; too few replicas can report how many ({obstacles})");
         Ok(Some(Loss { cluster: cluster.unwrap_or(UNKNOWN_CLUSTER.into()), description, is_counted: false }))
     }
 

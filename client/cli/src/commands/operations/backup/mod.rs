@@ -145,7 +145,7 @@ pub async fn run(context: &Context, args: BackupArgs) -> Result<()> {
             ensure!(args.keep.is_none(), CliError::new(Exit::Usage, "--keep needs a directory, not stdout"));
             return stream(context, args.replica).await;
         }
-        (None, path) => save(context, &path.context("missing the file to create")?, args.replica, args.keep).await?,
+        (None, path) => save(context, &path.context("missing the output file")?, args.replica, args.keep).await?,
     };
     context.printer.print(&BackupReport::new(file, backup));
     Ok(())

@@ -85,7 +85,7 @@ async fn request_any(config: &ClusterConfig, caller: &Caller) -> Result<(Replica
         // Prepare the error in case no replica is ready. If a replica refuses, its error replaces this one.
         let why = match responses.first() {
             Some(Err(failure)) if responses.iter().all(Result::is_err) => {
-                format!("no replica responds ({failure}); see {}", hint::quoted("status"))
+                format!("no replica is responding ({failure}); see {}", hint::quoted("status"))
             }
             _ => format!(
                 "a backup needs a leader with a quorum; see {}, or {} if replicas are permanently lost",
@@ -364,13 +364,13 @@ mod tests {
         for (chunk, aborts, reason) in [
             (half.clone(), true, "connection lost"),
             (half, false, "truncated: the file ends in file '000007.sst'"),
-            (flipped.into(), false, "corrupt: the checksum of file '000007.sst' is wrong"),
+            (flipped.into(), false, "corrupt: checksum mismatch in file '000007.sst'"),
         ] {
             let error = receive(response(vec![chunk], aborts).await, write()).await.unwrap_err().to_string();
             assert!(error.starts_with(reason), "{error}");
             assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0);
         }
-        // The file of an interrupted backup may have another mode.
+        // A file left by an interrupted backup may have different permissions.
         let left = directory.path().join("backup.partial");
         fs::write(&left, "half").unwrap();
         fs::set_permissions(&left, Permissions::from_mode(0o644)).unwrap();

@@ -18,7 +18,7 @@ use bazaar_runtime::security::tls::hosts::names_of;
 
 /// The common name of every CA that the CLI creates. Only their keys distinguish two CAs. Renewal rebuilds the issuer
 /// from this name, so changing it would break existing CAs.
-const NAME: &str = "stock bazaar authority";
+const NAME: &str = "stock bazaar CA";
 const CA_DAYS: u32 = 3_650;
 /// Certificates are backdated by this much, for machines whose clocks are behind.
 const CLOCK_SKEW_MAX: Duration = Duration::from_secs(3_600);
@@ -51,8 +51,8 @@ impl Issuer {
         let certificates = pem::parse_many(text).with_context(|| format!("invalid certificate in {shown}"))?;
         ensure!(
             certificates.iter().any(|certificate| issuer.owns(certificate.contents())),
-            "{} is not the key of a CA in {shown}, so no process would accept what it signs; put the \
-             right key back",
+            "{} is not the key of a CA in {shown}, so no process would accept what it signs; restore the \
+             correct key",
             super::CA_KEY
         );
         Ok(issuer)

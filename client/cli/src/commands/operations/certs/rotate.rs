@@ -48,16 +48,16 @@ impl Step {
             Self::Sign if next_key.exists() => {
                 ensure!(
                     certificate_of(&Issuer::of_key(&read(&next_key)?)?).is_some(),
-                    "the step 'trust' was interrupted; rerun it"
+                    "the 'trust' step was interrupted; rerun it"
                 );
                 files::replace(&[NewFile::secret(key.to_owned(), read(&next_key)?)])?;
             }
             // Without `next_key`, signing is either a rerun or comes too early because only one CA exists.
-            Self::Sign => ensure!(certificates.len() > 1, "there is no new CA; start with the step 'trust'"),
-            Self::Retire if next_key.exists() => bail!("the old CA is still in use; run the step 'sign' first"),
+            Self::Sign => ensure!(certificates.len() > 1, "there is no new CA; start with the 'trust' step"),
+            Self::Retire if next_key.exists() => bail!("the old CA is still in use; run the 'sign' step first"),
             Self::Retire => {
                 let current = certificate_of(&Issuer::of_key(&read(key)?)?);
-                let current = current.with_context(|| format!("{} lacks the current CA", trusted.display()))?;
+                let current = current.with_context(|| format!("{} is missing the current CA", trusted.display()))?;
                 trust(pem::encode_config(current, pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF)))?;
             }
         }
@@ -78,10 +78,10 @@ impl Step {
     /// Returns the sentence that tells the operator what to do after this step.
     pub(crate) fn hint(self) -> &'static str {
         match self {
-            Self::Trust => "When every process and every client has the new ca.pem, continue with the step 'sign'.",
+            Self::Trust => "When every process and every client has the new ca.pem, continue with the 'sign' step.",
             Self::Sign => {
                 "When every process has its new certificate and the status shows no certificate warning, continue \
-                 with the step 'retire'."
+                 with the 'retire' step."
             }
             Self::Retire => {
                 "Existing connections stay open. If a key was stolen, restart all processes, one at a time."

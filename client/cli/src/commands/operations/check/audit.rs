@@ -69,7 +69,9 @@ impl OrderAudit {
         self.last_return = this_return;
         let is_repeated = !continues_basket && !continues_return && !self.keys.insert(order.key.as_str());
         if is_repeated {
-            keep(&mut self.doubles, || format!("order {} has the key {} of an earlier order", order.number, order.key));
+            keep(&mut self.doubles, || {
+                format!("order {} reuses the key {} of an earlier order", order.number, order.key)
+            });
         }
         self.check_version(order);
         let record = self.records.remove(&order.number);
@@ -107,7 +109,7 @@ impl OrderAudit {
             Row::of(NO_GAPS, &gaps, format!("1..{}", self.last_number)),
             Row::of("keys are unique", &self.doubles, format!("{} keys", self.keys.hashes.len())),
             Row::of(
-                "versions grow with every order",
+                "versions increase with every order",
                 &self.versions,
                 crate::output::counted(self.highest_versions.len() as u64, "stock"),
             ),
@@ -116,7 +118,7 @@ impl OrderAudit {
             let missing = self.records.values().map(|record| format!("missing: {record}"));
             let problems: Vec<String> = self.differences.iter().cloned().chain(missing).collect();
             let passed = format!("all {} exist unchanged", self.records_count);
-            rows.push(Row::of("acknowledged orders are kept", &problems, passed));
+            rows.push(Row::of("no acknowledged order is lost", &problems, passed));
         }
         rows
     }
@@ -206,7 +208,7 @@ mod tests {
         let double = OrderView { key: IdempotencyKey::new("k1").unwrap(), ..order(2, Side::Buy, 3) };
         assert_eq!(failed(&audit_of(&[order(1, Side::Buy, 2), double]), 2), ["keys are unique"]);
         let same = audit_of(&[order(1, Side::Buy, 2), order(2, Side::Buy, 2)]);
-        assert_eq!(failed(&same, 2), ["versions grow with every order"]);
+        assert_eq!(failed(&same, 2), ["versions increase with every order"]);
     }
 
     #[test]
@@ -229,7 +231,7 @@ mod tests {
             failed(&audit, 2)
         };
         assert!(audit(&[record(&orders[0]), record(&orders[1])]).is_empty());
-        assert_eq!(audit(&[record(&order(3, Side::Buy, 4))]), ["acknowledged orders are kept"]);
-        assert_eq!(audit(&[record(&order(2, Side::Sell, 3))]), ["acknowledged orders are kept"]);
+        assert_eq!(audit(&[record(&order(3, Side::Buy, 4))]), ["no acknowledged order is lost"]);
+        assert_eq!(audit(&[record(&order(2, Side::Sell, 3))]), ["no acknowledged order is lost"]);
     }
 }

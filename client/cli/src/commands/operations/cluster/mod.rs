@@ -124,7 +124,7 @@ enum ClusterCommand {
         /// Replica ID, or leader.
         name: Target,
     },
-    /// Print the log of a process.
+    /// Print a process's log file.
     #[command(after_help = "Examples:\n  bazaar cluster logs catalog\n  bazaar cluster logs 3 -f")]
     Logs {
         #[arg(help = format!("The process: {TARGETS}"))]
@@ -324,7 +324,7 @@ fn not_running(cluster: &LocalCluster) -> String {
     let message = format!("no cluster is running in {}", cluster.data().display());
     match running_data(&cluster.context) {
         Some(other) => {
-            format!("{message}; for the one that runs with this configuration, add --data {}", hint::path_word(&other))
+            format!("{message}; for the one running with this configuration, add --data {}", hint::path_word(&other))
         }
         None => message,
     }

@@ -67,7 +67,7 @@ async fn wait_joining(cluster: &LocalCluster, id: ReplicaId, config: &ClusterCon
     let deadline = Instant::now() + READY_TIMEOUT;
     while !is_joining(&cluster.context, config, id).await {
         ensure!(directory.running(name)?.is_some(), did_not_start(name, directory));
-        ensure!(Instant::now() < deadline, "{name} does not respond; see {}", directory.log_file(name).display());
+        ensure!(Instant::now() < deadline, "{name} is not responding; see {}", directory.log_file(name).display());
         sleep(PAUSE).await;
     }
     Ok(())

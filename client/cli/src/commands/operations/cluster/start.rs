@@ -104,7 +104,7 @@ pub(super) async fn start(cluster: &LocalCluster, args: &StartArgs) -> Result<()
     if !is_complete || Credentials::of(directory).is_none() {
         ensure!(
             !args.secure || running.is_empty() || Credentials::of(directory).is_some(),
-            "the cluster already runs without --secure; stop it first with: {}",
+            "the cluster is already running without --secure; stop it first with: {}",
             hint::command("cluster stop")
         );
         prepare_credentials(cluster, &config, args)?;

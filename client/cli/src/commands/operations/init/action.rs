@@ -57,7 +57,7 @@ pub(super) fn choose(replicas: &[ReplicaConfig], views: &[Result<BootstrapView, 
     for (replica, view) in replicas.iter().zip(views) {
         if let Err(failure) = view {
             return InitAction::Wait(format!(
-                "replica {} does not respond at {} ({failure})",
+                "replica {} is not responding at {} ({failure})",
                 replica.id, replica.admin
             ));
         }
@@ -187,7 +187,7 @@ mod tests {
     fn no_cluster_is_created_while_a_replica_is_silent() {
         let action = action([Ok(waiting(1)), Ok(waiting(2)), Err(Failure::Refused(String::new()))]);
         assert!(
-            matches!(&action, InitAction::Wait(why) if why.contains("replica 3 does not respond at o3:3")),
+            matches!(&action, InitAction::Wait(why) if why.contains("replica 3 is not responding at o3:3")),
             "{action:?}"
         );
     }

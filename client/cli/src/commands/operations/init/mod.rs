@@ -116,7 +116,7 @@ pub async fn run(context: &Context, args: InitArgs) -> Result<()> {
         }
         let why = match action {
             InitAction::Create(_) if args.unattended && !hears_catalog => {
-                "the catalog does not reach the replicas, and only it knows whether a cluster has run here".to_owned()
+                "the catalog cannot reach the replicas, and only it knows whether a cluster has run here".to_owned()
             }
             InitAction::Refuse(why) => bail!(CliError::new(Exit::Refused, why)),
             InitAction::Fail(why) => bail!("{why}"),
@@ -134,7 +134,7 @@ pub async fn run(context: &Context, args: InitArgs) -> Result<()> {
                         )
                         .await;
                         ready.with_context(|| {
-                            format!("the cluster exists, but accepts no trades yet (see {})", hint::quoted("status"))
+                            format!("the cluster exists but cannot accept trades yet (see {})", hint::quoted("status"))
                         })?;
                     }
                     return Ok(());

@@ -30,7 +30,7 @@ struct FollowedEntry<'a> {
     entry: &'a EntryView,
 }
 
-/// Prints committed log entries as they appear, until stdout is closed. Fails only if no replica responds at
+/// Prints committed log entries as they appear, until stdout is closed. Fails only if no replica is responding at
 /// the start, or if access is denied.
 pub(super) async fn run(context: &Context, args: &LogArgs) -> Result<()> {
     let candidates = candidates(context, args.replica)?;
@@ -88,7 +88,7 @@ async fn read_new(replica: &Replica, health: &Health, after: u64) -> Result<Vec<
 }
 
 /// Chooses the replica to read from next, and returns it with its health. The current replica is kept while it is
-/// ready. If no replica responds, this waits until one does.
+/// ready. If no replica is responding, this waits until one does.
 async fn next_replica<'a>(candidates: &'a [Replica], current: &'a Replica) -> (&'a Replica, Health) {
     let health = current.health().await;
     if let Ok(health) = &health
@@ -97,7 +97,7 @@ async fn next_replica<'a>(candidates: &'a [Replica], current: &'a Replica) -> (&
         return (current, health.clone());
     }
     if let Err(failure) = &health {
-        terminal::print_note(&format!("replica {} does not respond ({failure})", current.id));
+        terminal::print_note(&format!("replica {} is not responding ({failure})", current.id));
     }
     let mut has_noted = false;
     loop {
@@ -109,7 +109,7 @@ async fn next_replica<'a>(candidates: &'a [Replica], current: &'a Replica) -> (&
                 return (replica, new_health);
             }
             Err(_) if !has_noted => {
-                terminal::print_note("no replica responds; waiting");
+                terminal::print_note("no replica is responding; waiting");
                 has_noted = true;
             }
             Err(_) => {}

@@ -246,7 +246,7 @@ async fn choose(candidates: &[Replica]) -> Result<(&Replica, Health)> {
         }
     }
     responded.into_iter().max_by_key(|(_, health)| rank(health)).ok_or_else(|| {
-        let message = format!("no replica responds ({}); start the cluster, or check --config", down.join(", "));
+        let message = format!("no replica is responding ({}); start the cluster, or check --config", down.join(", "));
         CliError::new(Exit::Unavailable, message).into()
     })
 }

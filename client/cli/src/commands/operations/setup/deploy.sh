@@ -96,7 +96,7 @@ on_majority() {
   step=$2 survivors=()
   on_each "$1" try_step "${alive[@]}"
   alive=("${survivors[@]}")
-  [ ${#alive[@]} -gt $((${#ids[@]} / 2)) ] || fail "too few hosts are reachable for the step '$1'. $after_failure"
+  [ ${#alive[@]} -gt $((${#ids[@]} / 2)) ] || fail "too few hosts are reachable for step '$1'. $after_failure"
 }
 
 try_step() {
@@ -118,8 +118,8 @@ report() {
   local code=$?
   [ -z "$unpacked" ] || rm -rf "$unpacked"
   [ $code != 0 ] && [ ${#remaining[@]} -gt 0 ] || return 0
-  echo "error: the step '$what' failed on host $id (${names[id]})" >&2
-  echo "hosts that are done with it: ${finished[*]:-none}; not done: ${remaining[*]}" >&2
+  echo "error: step '$what' failed on host $id (${names[id]})" >&2
+  echo "hosts done: ${finished[*]:-none}; not done: ${remaining[*]}" >&2
   echo "$after_failure" >&2
 }
 what='' finished=() remaining=() unpacked=''
@@ -182,7 +182,7 @@ install() {
     after_failure="Fix the cause and run the command again. If the package is at fault, install the previous one on the hosts
 that received it, starting with the one that is down: $0 install PREVIOUS.deb N"
   else
-    after_failure="Run the command again. To continue without this host, name the others, as in '$0 install ${ids[-1]}'.
+    after_failure="Run the command again. To continue without this host, list the others, as in '$0 install ${ids[-1]}'.
 Each host keeps its old tokens until it is done."
   fi
   postponed=()
@@ -193,9 +193,9 @@ Each host keeps its old tokens until it is done."
   on_each install install_host "$@"
   # Running processes look for new tokens and certificates every five seconds.
   sleep 6
-  echo "installed the hosts $*"
-  [ ${#postponed[@]} = 0 ] || echo "warning: the quorum needs the replicas ${postponed[*]}, so their restart is postponed;" \
-    "when all replicas work, run: $0 install" >&2
+  echo "installed hosts $*"
+  [ ${#postponed[@]} = 0 ] || echo "warning: the quorum needs replicas ${postponed[*]}, so their restart is postponed;" \
+    "once all replicas are healthy, run: $0 install" >&2
   compgen -G "$bundles/host-*/takes-backups" >/dev/null ||
     echo 'warning: no host takes a daily backup; see "Daily backups" in docs/guides/backup.md' >&2
 }
@@ -220,7 +220,7 @@ put_data() { as_root "sh -ec 'mv -T --backup=numbered $data/replica-$id.incoming
 restore() {
   consent=()
   if [ $# -gt 2 ] && [ "${*: -2:1}" = --discard-orders ]; then consent=("${@: -2}"); set -- "${@:1:$#-2}"; fi
-  [ $# -gt 0 ] || fail "name a backup; see $0 --help"
+  [ $# -gt 0 ] || fail "specify a backup; see $0 --help"
   read_hosts
   # Once a replica has started, it may take trades, which a second restore would lose. So from then on this file says that
   # only the start is left, and on which hosts.
@@ -231,12 +231,12 @@ restore() {
   source=$(find -H "$@" -type f -exec cksum {} + | cut -d' ' -f1,2 | sort | cksum)
   if [ "$(head -n 1 "$placed" 2>/dev/null)" = "$source" ]; then
     mapfile -t -s 1 alive <"$placed"
-    echo "$placed says that the replicas have this data already; only their start is left"
+    echo "$placed shows that the replicas already have this data; they only need to be started"
   else
     # The guard of 'bazaar restore' must not mistake a running cluster for a dead one.
     for id in "${ids[@]}"; do
       is_unreachable || ! replica_listens || replica_has '.health != null' ||
-        fail "replica $id runs, but cannot be asked for its orders; check the firewall and 'bazaar status', or stop it"
+        fail "replica $id is running but cannot be queried for orders; check the firewall and 'bazaar status', or stop it"
     done
     local orders
     orders=$(count_orders)
@@ -247,7 +247,7 @@ restore() {
     local command=restore
     [ ! -d "$1" ] || command=recover
     operator $command --data "$unpacked/data" "${consent[@]}" -- "$@"
-    after_failure='This run has stopped no replica. Run the command again.'
+    after_failure='This run did not stop any replicas. Run the command again.'
     alive=("${ids[@]}")
     on_majority 'copy the data' copy_data
     # Clients may have traded since the guard asked. Without the frontends they cannot, so a second check is final.
@@ -256,12 +256,12 @@ restore() {
     rm -rf "$unpacked/data"
     if [ "$(count_orders)" != "$orders" ] && ! operator $command --data "$unpacked/data" "${consent[@]}" -- "$@" >/dev/null; then
       on_majority 'start the frontend' start_frontend
-      fail 'clients traded during the copy; this run has stopped no replica'
+      fail 'clients traded during the copy; this run did not stop any replicas'
     fi
     # No replica may run until all have the new data, or two clusters could assign the same order numbers.
     rm -f "$placed"
     echo "$source" >"$begun"
-    after_failure="The replicas of the hosts that are done cannot start until the restore is finished. Run the command again."
+    after_failure="Replicas on the completed hosts cannot start until the restore is finished. Run the command again."
     on_majority 'stop the replica' stop_replica
     after_failure='All replicas are stopped, and cannot start until the restore is finished. Run the command again.'
     on_majority 'replace the data' put_data
@@ -289,7 +289,7 @@ case ${1:-} in
     # SSH can leave a shared connection running, which must not inherit the lock.
     [ -n "${DEPLOY_HAS_LOCK:-}" ] || {
       DEPLOY_HAS_LOCK=yes flock --close --nonblock --conflict-exit-code 75 "$bundles" bash "$0" "$@" && exit || code=$?
-      [ "$code" != 75 ] || fail "another run of this script is not finished"
+      [ "$code" != 75 ] || fail "another run of this script is in progress"
       exit "$code"
     }
     type -P jq >/dev/null || fail "jq is missing; install it with: sudo apt-get install jq"

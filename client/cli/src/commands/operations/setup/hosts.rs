@@ -30,7 +30,7 @@ impl FromStr for Host {
 pub(super) fn parse_host(text: &str) -> Result<String, String> {
     let bare = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text);
     match bare.parse::<IpAddr>() {
-        Ok(ip) if ip.is_unspecified() || ip.is_multicast() => Err(format!("{ip} is not the address of one host")),
+        Ok(ip) if ip.is_unspecified() || ip.is_multicast() => Err(format!("{ip} is not a unicast address")),
         Ok(ip) => Ok(ip.to_canonical().to_string()),
         // Remove a trailing dot, because names in certificates have none.
         Err(_) if DnsName::try_from(text).is_ok() => Ok(text.trim_end_matches('.').to_ascii_lowercase()),

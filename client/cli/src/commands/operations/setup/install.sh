@@ -71,7 +71,7 @@ for key in /etc/bazaar/certs/replica-*.key; do
   [ -e "$key" ] || continue
   if [ ! -e "certs/${key##*/}" ] ||
     ! ca_certificates certs/ca.pem | grep -qxF -e "$(ca_certificates /etc/bazaar/certs/ca.pem)"; then
-    fail "$key belongs to another host or cluster than this bundle; to replace it, move /etc/bazaar/certs away first"
+    fail "$key belongs to a different host or cluster; to replace it, move /etc/bazaar/certs away first"
   fi
   if [ -s /etc/bazaar/revisions ] && ! grep -qxF "$(tail -n 1 /etc/bazaar/revisions)" revisions; then
     fail "this host has newer tokens or settings than this bundle; use the current copy of the bundles"
@@ -81,7 +81,7 @@ done
 if [ -n "$package" ]; then
   apt-get install --yes --allow-downgrades --option Dpkg::Options::=--force-confold "$package"
 fi
-command -v bazaar >/dev/null || fail "the package is not installed; name it after 'install'"
+command -v bazaar >/dev/null || fail "the package is not installed; pass its path after 'install'"
 bazaar config check --config cluster.toml $processes >/dev/null
 
 if [ -n "$allow" ]; then

@@ -194,7 +194,7 @@ fn cluster_toml(hosts: &[Host]) -> String {
 fn operator_toml(args: &SetupArgs, token: &str) -> String {
     let mut text = format!("# 'bazaar' reads this file together with cluster.toml.\ntoken = \"{token}\"\n");
     if !args.allow.is_empty() {
-        text += &format!("\n# Who reaches the internal ports, besides the hosts.\nallow = {:?}\n", args.allow);
+        text += &format!("\n# Who may reach the internal ports, besides the hosts.\nallow = {:?}\n", args.allow);
     }
     let line = |host: &Host| Some(format!("\"{}\" = \"{}\"\n", host.address, host.public.as_ref()?));
     let public: String = args.hosts.iter().filter_map(line).collect();
@@ -224,7 +224,7 @@ impl Report for SetupReport {
         let config = quoted(&self.config);
         let count = self.hosts.len();
         let note = match count.is_multiple_of(2) {
-            true => format!("Note: {count} hosts survive no more failures than {}.\n\n", count - 1),
+            true => format!("Note: {count} hosts tolerate no more failures than {}.\n\n", count - 1),
             false => String::new(),
         };
         if !self.is_new {
@@ -232,7 +232,7 @@ impl Report for SetupReport {
         }
         format!(
             "{note}Wrote the bundles. Put your own stocks into {} now, because only the first start reads that file. Then \
-             install the hosts, and create the cluster:\n\n  {deploy} install stock-bazaar_*.deb\n  bazaar --config {config} init\n\n\
+             deploy and create the cluster:\n\n  {deploy} install stock-bazaar_*.deb\n  bazaar --config {config} init\n\n\
              Keep a safe copy of the whole directory. Renewals need {}, and anybody who has it can create valid certificates.",
             self.config.with_file_name(STOCKS).display(),
             self.ca_key.display()

@@ -91,7 +91,7 @@ fn invalid_arguments_write_nothing() {
         ("a:80", no_host),
         ("root@a", no_host),
         ("a,b", no_host),
-        ("0.0.0.0", "is not the address of one host"),
+        ("0.0.0.0", "is not a unicast address"),
         ("10.0.0.256", no_host),
         ("a=", no_host),
         ("a'b", no_host),

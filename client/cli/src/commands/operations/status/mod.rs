@@ -238,7 +238,7 @@ impl Report for StatusReport {
             && !self.has_leader()
             && self.replicas.iter().filter_map(|row| row.health.as_ref()).any(has_unapplied)
         {
-            lines.push("ORDERS may lack the newest orders until a leader has a quorum.".into());
+            lines.push("ORDERS may omit the newest orders until a leader has a quorum.".into());
         }
         // Show the next steps here only if the command succeeds. Otherwise they are part of the error after the report.
         if self.verdict().is_ok() {
@@ -418,13 +418,13 @@ mod tests {
         let text = status.to_text(false);
         assert!(text.lines().all(|line| line.chars().count() <= WIDTH), "{text}");
         assert!(text.contains("192.168.100.102:16006") && !text.contains("COMMITTED"), "{text}");
-        assert!(!text.contains("ORDERS may lack"), "{text}");
+        assert!(!text.contains("ORDERS may omit"), "{text}");
         status.replicas[0].health.as_mut().unwrap().applied = Some(8);
-        assert!(!status.to_text(false).contains("ORDERS may lack"), "a leader exists, but could not be asked");
+        assert!(!status.to_text(false).contains("ORDERS may omit"), "a leader exists, but could not be asked");
         status.state = ClusterState::Unavailable;
-        assert!(status.to_text(false).contains("ORDERS may lack"));
+        assert!(status.to_text(false).contains("ORDERS may omit"));
         status.replicas[0].health.as_mut().unwrap().role = Role::Leader;
-        assert!(!status.to_text(false).contains("ORDERS may lack"));
+        assert!(!status.to_text(false).contains("ORDERS may omit"));
         status.wide = true;
         let text = status.to_text(false);
         assert!(

@@ -213,7 +213,7 @@ pub(super) async fn run(context: &Context, args: &ImportArgs) -> Result<()> {
             let next = format!("compare with {}, then use {}", hint::quoted("stocks"), hint::quoted("stocks set"));
             bail!(CliError::new(
                 Exit::Refused,
-                format!("{rejected} changed meanwhile and could not be imported; {next}")
+                format!("{rejected} changed concurrently and could not be imported; {next}")
             ))
         }
     }

@@ -112,7 +112,7 @@ enum StocksCommand {
         #[command(flatten)]
         key: KeyArgs,
     },
-    /// Subtract from the units on hand, even if fewer are left than are held.
+    /// Subtract from the units on hand, even below the number on hold.
     #[command(after_help = "Examples:\n  bazaar stocks lower NewCo 3")]
     Lower {
         /// Name of the stock.
@@ -257,7 +257,7 @@ struct ChangeReport {
 
 impl Report for ChangeReport {
     fn to_text(&self, _colour: bool) -> String {
-        let note = if self.replayed { " (this key was used before; nothing changed)" } else { "" };
+        let note = if self.replayed { " (duplicate key; nothing changed)" } else { "" };
         let shortfall = (self.shortfall > 0).then(|| format!("\n{}", shortfall_text(self.name, self.shortfall)));
         format!("{}{note}{}", self.done, shortfall.unwrap_or_default())
     }
@@ -324,7 +324,7 @@ pub async fn run(context: &Context, args: StocksArgs) -> Result<()> {
         ListingChange::Restock { quantity } => format!("restocked {name} with {quantity}"),
         ListingChange::Remove => format!("removed {name}"),
         ListingChange::Update(Update { quantity: Some(QuantityChange::Lower(by)), .. }) => {
-            format!("lowered {name} by {by}")
+            format!("reduced {name}'s quantity by {by}")
         }
         ListingChange::Update(Update { open: Some(is_open), quantity: None, .. }) => {
             format!("{} {name}", if is_open { "opened" } else { "closed" })
@@ -397,7 +397,7 @@ fn catalog_sentence(url: &str, failure: &Failure) -> String {
             format!("cannot connect to the catalog at {url}; see {}, or check --config", hint::quoted("status"))
         }
         _ if failure.is_denied() => {
-            format!("{}; without operator access, use a token with the scope 'manage'", with_hint(failure))
+            format!("{}; without operator access, use a token with the 'manage' scope", with_hint(failure))
         }
         _ => sentence(url, failure),
     }
