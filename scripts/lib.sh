@@ -314,7 +314,7 @@ can_inject_faults() {
 # Builds the binaries that tests start. Otherwise each test asks Cargo to do it (tests/harness/src/process.rs).
 build_for_tests() {
   build bazaar-sim
-  export BAZAAR_TEST_PROGRAMS=$bin
+  export BAZAAR_TEST_BIN_DIR=$bin
 }
 
 # Prints the ports of config/cluster.toml, each once.

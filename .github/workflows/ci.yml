@@ -51,7 +51,7 @@ jobs:
       - run: scripts/build/release clients "$RUNNER_TEMP/release"
       - uses: actions/upload-artifact@043fb46d1a93c77aae656e7c1c64a875d1fc6a0a # v7.0.1
         with: { name: release-clients, path: "${{ runner.temp }}/release", retention-days: 7, overwrite: true }
-  programs:
+  binaries:
     strategy:
       fail-fast: false
       matrix:
@@ -61,6 +61,6 @@ jobs:
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with: { persist-credentials: false }
-      - run: scripts/build/release programs "$RUNNER_TEMP/release"
+      - run: scripts/build/release binaries "$RUNNER_TEMP/release"
       - uses: actions/upload-artifact@043fb46d1a93c77aae656e7c1c64a875d1fc6a0a # v7.0.1
         with: { name: "release-${{ matrix.runner }}", path: "${{ runner.temp }}/release", retention-days: 7, overwrite: true }

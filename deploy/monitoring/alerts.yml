@@ -103,7 +103,7 @@ groups:
           description: Trades wait for it. Look for other processes using the same disk, and for disk errors.
           runbook_url: docs/guides/operations.md#troubleshooting
       - alert: Divergence
-        expr: increase(bazaar_order_divergences_total[1h]) > 0
+        expr: increase(bazaar_order_catalog_resyncs_total[1h]) > 0
         labels: { severity: page }
         annotations:
           summary: A change from the leader did not fit the catalog's copy
@@ -159,7 +159,7 @@ groups:
           description: This has lasted for 15 minutes. The Grafana dashboard shows the latency of each stage.
           runbook_url: docs/guides/operations.md#troubleshooting
       - alert: GatewayFull
-        expr: bazaar_frontend_gateway_waiting / bazaar_frontend_gateway_waiting_max > 0.8
+        expr: bazaar_frontend_gateway_queued / bazaar_frontend_gateway_queued_max > 0.8
         for: 30s
         labels: { severity: warn }
         annotations:

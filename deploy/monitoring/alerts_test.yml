@@ -11,7 +11,7 @@ tests:
       - { series: 'bazaar_order_term{instance="r1"}', values: '4x40' }
       - { series: 'bazaar_order_ready{instance="r1"}', values: '1x40' }
       - { series: 'bazaar_order_follower_lag_seconds{instance="r1",replica="2"}', values: '0x40' }
-      - { series: 'bazaar_order_divergences_total{instance="r1"}', values: '0x40' }
+      - { series: 'bazaar_order_catalog_resyncs_total{instance="r1"}', values: '0x40' }
       - { series: 'bazaar_catalog_serving{instance="c"}', values: '1x40' }
       - { series: 'bazaar_frontend_responses_total{class="2xx"}', values: '0+100x40' }
       - { series: 'bazaar_frontend_responses_total{class="5xx"}', values: '0x40' }
@@ -70,7 +70,7 @@ tests:
   - name: the catalog computes one trade differently
     interval: 1m
     input_series:
-      - { series: 'bazaar_order_divergences_total{instance="r1"}', values: '0x5 1x20' }
+      - { series: 'bazaar_order_catalog_resyncs_total{instance="r1"}', values: '0x5 1x20' }
     promql_expr_test:
       - expr: 'count(ALERTS{alertname="Divergence",alertstate="firing"})'
         eval_time: 10m

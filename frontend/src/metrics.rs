@@ -28,8 +28,8 @@ metric_table! {
         CACHE_LEASED: gauge_named "bazaar_frontend_cache_leased" "1 if the cache has a lease, else 0.";
         STREAMS_OPEN: gauge_named "bazaar_frontend_streams_open" "Open order streams (GET /orders/stream).";
         STREAM_EVENTS: counter_named "bazaar_frontend_stream_events_total" "Orders sent over order streams.";
-        GATEWAY_WAITING: gauge_named "bazaar_frontend_gateway_waiting" "Trades and order reads waiting for the leader's response.";
-        GATEWAY_WAITING_MAX: gauge_named "bazaar_frontend_gateway_waiting_max"
+        GATEWAY_QUEUED: gauge_named "bazaar_frontend_gateway_queued" "Trades and order reads waiting for the leader's response.";
+        GATEWAY_QUEUED_MAX: gauge_named "bazaar_frontend_gateway_queued_max"
             "Maximum number of queued trades and order reads (frontend.queued_trades_max).";
         GATEWAY_SENT_TRADES: counter_named "bazaar_frontend_gateway_sent_trades_total"
             "Trades sent to a leader, including retries.";

@@ -44,11 +44,11 @@ metric_table! {
         REFUSED_LEASES: counter_named "bazaar_order_refused_leases_total"
             "Lease requests refused because the catalog delayed trades.";
         RELEASE_SECONDS: histogram_named "bazaar_order_release_seconds" "Time from applying a log entry until its responses are sent.";
-        DIVERGENCES: counter_named "bazaar_order_divergences_total" "Full resyncs that the catalog requested because a batch did not match its copy.";
+        CATALOG_RESYNCS: counter_named "bazaar_order_catalog_resyncs_total" "Full resyncs that the catalog requested because a batch did not match its copy.";
         LOG_APPEND_SECONDS: histogram_named "bazaar_log_append_seconds"
             "Time to write log entries to memory and to the write-ahead log's buffer.";
         LOG_FSYNC_SECONDS: histogram_named "bazaar_log_fsync_seconds" "Log fsync latency.";
-        LOG_FLUSHES: counter_named "bazaar_log_flushes_total" "Number of log fsyncs.";
-        LOG_CALLBACKS: histogram_named "bazaar_log_callbacks_per_flush" "Number of writes that one fsync made durable.";
+        LOG_FSYNCS: counter_named "bazaar_log_fsyncs_total" "Number of log fsyncs.";
+        LOG_WRITES_PER_FSYNC: histogram_named "bazaar_log_writes_per_fsync" "Number of writes that one fsync made durable.";
     }
 }

@@ -9,8 +9,8 @@ use clap::ValueEnum;
 /// With all kinds of faults.
 fn run(seed: u64) -> Run {
     let simulator = &binary("bazaar-sim");
-    let programs = simulator.parent().unwrap().to_owned();
-    let options = Options { seed, faults: Fault::value_variants().to_vec(), programs, mutant: None };
+    let bin_dir = simulator.parent().unwrap().to_owned();
+    let options = Options { seed, faults: Fault::value_variants().to_vec(), bin_dir, mutant: None };
     bazaar_sim::run(simulator, &options).unwrap()
 }
 
@@ -65,13 +65,13 @@ fn a_seed_passes_where_no_temporary_directory_allows_execution() {
 #[test]
 #[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "needs Linux with the GNU C library")]
 fn nothing_runs_if_one_binary_ignores_the_preloaded_libraries() {
-    let programs = tempfile::tempdir().unwrap();
+    let bin_dir = tempfile::tempdir().unwrap();
     for name in ["bazaar", "bazaar-catalog", "bazaar-order-raft"] {
-        symlink(binary(name), programs.path().join(name)).unwrap();
+        symlink(binary(name), bin_dir.path().join(name)).unwrap();
     }
     let compile = "echo 'int main() {}' | cc -static -x c -o bazaar-frontend -";
-    assert!(Command::new("sh").args(["-c", compile]).current_dir(&programs).status().unwrap().success());
-    let options = Options { seed: 1, faults: Vec::new(), programs: programs.path().into(), mutant: None };
+    assert!(Command::new("sh").args(["-c", compile]).current_dir(&bin_dir).status().unwrap().success());
+    let options = Options { seed: 1, faults: Vec::new(), bin_dir: bin_dir.path().into(), mutant: None };
     let error = format!("{:#}", bazaar_sim::run(&binary("bazaar-sim"), &options).unwrap_err());
     assert!(error.contains("bazaar-frontend: it did not load runtime.so"), "{error}");
 }

@@ -254,7 +254,7 @@ impl Bazaar {
             let _permit = if self.is_for_feed { None } else { Some(self.frontends.permits.acquire().await) };
             // The guard also fires if the caller drops the call. Otherwise a caller with a shorter timeout than ours
             // would never fail over from an unresponsive frontend.
-            let mut guard = ChooseAgain(Some(self));
+            let mut guard = ReprobeGuard(Some(self));
             let url = self.choose().await;
             *last_url.lock().expect("nothing panics while holding this lock") = url;
             let request = (self.frontends.transport)(method.clone(), format!("{url}{path}")).await;
@@ -326,9 +326,9 @@ impl Bazaar {
 }
 
 /// A drop guard. If it still holds a client, that client probes its frontends again before the next attempt.
-struct ChooseAgain<'a>(Option<&'a Bazaar>);
+struct ReprobeGuard<'a>(Option<&'a Bazaar>);
 
-impl Drop for ChooseAgain<'_> {
+impl Drop for ReprobeGuard<'_> {
     fn drop(&mut self) {
         self.0.inspect(|bazaar| bazaar.choose_again());
     }

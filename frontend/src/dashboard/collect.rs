@@ -143,7 +143,7 @@ impl Collector {
         let mut frontends = frontends::find(&reports, at_catalog.as_deref().ok());
         // Add this frontend's own report if it has a problem, or if no known frontend takes trades. It knows its own
         // state sooner than the replicas do.
-        if frontend.is_some() || !frontends.iter().any(|known| known.takes_trades) {
+        if frontend.is_some() || !frontends.iter().any(|known| known.accepts_trades) {
             frontends.push(FrontendReport::new("of this dashboard", frontend.clone()));
         }
         let catalog_absence = match (&catalog, &at_catalog) {

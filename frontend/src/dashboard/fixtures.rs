@@ -70,9 +70,9 @@ pub(crate) fn replica(id: ReplicaId) -> ReplicaState {
 
 /// A healthy cluster of three.
 pub(crate) fn view() -> View {
-    let condition = |sentence: &str| ClusterHealth {
+    let condition = |summary: &str| ClusterHealth {
         state: ClusterState::Healthy,
-        sentence: sentence.into(),
+        summary: summary.into(),
         blocker: None,
         leader_last: Some(40),
     };

@@ -197,8 +197,8 @@ impl Gateway {
 
     /// Sets the queue length and limit metrics.
     pub(crate) fn update_gauges(&self) {
-        metrics::GATEWAY_WAITING.gauge().set(self.places.used() as f64);
-        metrics::GATEWAY_WAITING_MAX.gauge().set(self.places.size() as f64);
+        metrics::GATEWAY_QUEUED.gauge().set(self.places.used() as f64);
+        metrics::GATEWAY_QUEUED_MAX.gauge().set(self.places.size() as f64);
     }
 
     /// Reserves queue slots for `items`, within the share of the current client. Fails with `overloaded` if they do not

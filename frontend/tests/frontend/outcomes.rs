@@ -5,7 +5,7 @@ use futures::future::join_all;
 use reqwest::RequestBuilder;
 
 use crate::{
-    fakes::{Bazaar, NO_LEADER, OTHER_WEBSITE, UNKNOWN_TOKEN, bazaar_with, send},
+    fakes::{Bazaar, CROSS_SITE, NO_LEADER, UNKNOWN_TOKEN, bazaar_with, send},
     tokens::guarded,
 };
 
@@ -64,7 +64,7 @@ async fn an_invalid_request_says_nothing_about_its_key() {
     check_outcomes(&bazaar, (400, "unknown field"), "", |request| request.body(r#"{"typo":1}"#)).await;
     check_outcomes(&bazaar, (400, "If-Match"), "", |request| request.header("if-match", "x")).await;
     check_outcomes(&bazaar, (400, "invalid Host header"), "", |request| request.header("host", "a b")).await;
-    check_outcomes(&bazaar, (403, OTHER_WEBSITE), "", |request| request.header("origin", "null")).await;
+    check_outcomes(&bazaar, (403, CROSS_SITE), "", |request| request.header("origin", "null")).await;
     check_outcomes(&bazaar, (415, "unsupported content encoding"), "", |request| {
         request.header("content-encoding", "gzip")
     })

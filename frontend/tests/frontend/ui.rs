@@ -8,7 +8,7 @@ use reqwest::Response;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::fakes::{Answer, Bazaar, NO_PATH, OTHER_WEBSITE, bazaar, bazaar_of, bazaar_with, send};
+use crate::fakes::{Answer, Bazaar, CROSS_SITE, NO_PATH, bazaar, bazaar_of, bazaar_with, send};
 
 pub(crate) const TOKEN: &str = "0123456789abcdef0123456789abcdef";
 
@@ -139,7 +139,7 @@ async fn other_websites_cannot_trade_or_read_the_dashboard() {
     let from = async |origin: &str| send(bazaar.post_to("/orders").header("Origin", origin).body(trade)).await;
     for origin in ["http://evil.example", "null"] {
         let refused = from(origin).await;
-        refused.assert_error(403, "forbidden", OTHER_WEBSITE);
+        refused.assert_error(403, "forbidden", CROSS_SITE);
         assert_eq!(refused.json()["error"]["outcome"], "not_applied");
     }
     assert!(bazaar.shared.world().requests.is_empty(), "nothing reached a replica");
@@ -215,7 +215,7 @@ async fn playground_commands_need_the_token_and_the_dashboards_origin() {
     for (token, origin, reason) in [
         ("", own.as_str(), "missing or invalid token"),
         (&TOKEN[1..], &own, "missing or invalid token"),
-        (TOKEN, "http://evil.example", OTHER_WEBSITE),
+        (TOKEN, "http://evil.example", CROSS_SITE),
     ] {
         command(&bazaar, token, origin, kill()).await.assert_error(403, "forbidden", reason);
     }

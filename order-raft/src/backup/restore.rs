@@ -14,7 +14,7 @@ use bazaar_protocol::{ReplicaId, config::ClusterConfig};
 use bazaar_runtime::{
     backup::{Manifest, Restored, open_backup, read_archive},
     storage::data_dir::{BOOTSTRAPPED_FILE, CLUSTER_ID_FILE, DataDir, is_from_file_system, make_private},
-    telemetry::process::require_room,
+    telemetry::process::require_space,
 };
 use bazaar_shop::{Timestamp, apply::AppliedState};
 use futures::executor::block_on;
@@ -50,7 +50,7 @@ pub fn restore(backup: &Path, data: &Path, config: &ClusterConfig) -> Result<Res
     let input = open_backup(backup).with_context(|| format!("cannot read the backup {shown}"))?;
     let bytes = input.metadata().with_context(|| format!("cannot read the backup {shown}"))?.len();
     let draft = DraftDir::begin(data)?;
-    draft.require_room(bytes, config)?;
+    draft.require_space(bytes, config)?;
     let unpacked = draft.state();
     fs::create_dir(&unpacked.path).with_context(|| format!("cannot create {}", unpacked.path.display()))?;
     let verified = read_archive(BufReader::new(input), &mut unpacked.clone())
@@ -173,8 +173,8 @@ impl DraftDir {
     }
 
     /// Checks that the disk has space for a state of this size, and for a copy for each replica.
-    pub(super) fn require_room(&self, state_bytes: u64, config: &ClusterConfig) -> Result<()> {
-        require_room(&self.data, state_bytes.saturating_mul(config.replicas.len() as u64 + 1))
+    pub(super) fn require_space(&self, state_bytes: u64, config: &ClusterConfig) -> Result<()> {
+        require_space(&self.data, state_bytes.saturating_mul(config.replicas.len() as u64 + 1))
             .with_context(|| format!("cannot write the new cluster to {}", self.data.display()))
     }
 

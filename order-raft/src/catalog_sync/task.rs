@@ -215,7 +215,7 @@ impl Publishing {
         // The catalog asks for the whole inventory if a change does not fit its copy. That is only counted here,
         // because the catalog itself logs which stock differs.
         if reply.needs_inventory {
-            metrics::DIVERGENCES.counter().increment(1);
+            metrics::CATALOG_RESYNCS.counter().increment(1);
         }
         let expected = self.task.state.checksum_at(reply.applied);
         self.step(PublisherEvent::Replied { reply, expected });
@@ -243,7 +243,7 @@ impl Publishing {
                 PublisherEffect::SendInventory => self.send_inventory(),
                 PublisherEffect::DiscardCopy => {
                     tracing::error!("the catalog's copy does not come from this log; replacing it");
-                    metrics::DIVERGENCES.counter().increment(1);
+                    metrics::CATALOG_RESYNCS.counter().increment(1);
                     self.link().send(&ReplicaToCatalog::DiscardCopy, None);
                 }
             }

@@ -96,13 +96,13 @@ pub(crate) async fn backup(State(admin): State<Arc<Admin>>, requester: Requester
 /// The route from which a corrupt replica fetches this replica's state. It works without Raft. `source` is `None` if
 /// this replica has no state to offer, and all requests then fail.
 pub(crate) fn state_route(source: Option<Source>, tls: &Tls) -> Router {
-    let route = Router::new().route(STATE_PATH, post(lend)).with_state(source);
+    let route = Router::new().route(STATE_PATH, post(send_repair_state)).with_state(source);
     tls.only(|who| matches!(who, Identity::Replica(_)), route)
 }
 
 /// Sends this replica's state to a corrupt replica, if the state is intact, new enough and small enough. The corrupt
 /// replica retries after each rejection, so these cheap checks come before the whole state is read.
-async fn lend(
+async fn send_repair_state(
     State(source): State<Option<Source>>,
     requester: Requester,
     Json(request): Json<StateRequest, REQUEST_BYTES_MAX>,

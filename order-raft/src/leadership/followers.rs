@@ -80,7 +80,7 @@ impl Followers {
 
     /// A lower bound on how long a follower at `matched` has been missing one of this leader's entries. Zero if it is
     /// caught up.
-    pub fn lacks_for(&self, matched: Option<u64>, now: Instant) -> Duration {
+    pub fn lag_duration(&self, matched: Option<u64>, now: Instant) -> Duration {
         // The first sample beyond `matched` says when the leader first had an entry that the follower is missing.
         let next = self.samples.partition_point(|(index, _)| Some(*index) <= matched);
         self.samples.get(next).map_or(Duration::ZERO, |(_, at)| now.saturating_duration_since(*at))
@@ -125,9 +125,9 @@ mod tests {
         assert_eq!(followers.lag_ms(20, 30, at(400)), Some(200), "entry 21 was first seen at 200");
         assert_eq!(followers.lag_ms(15, 30, at(400)), Some(300), "entry 16 was first seen at 100");
         assert_eq!(followers.lag_ms(5, 30, at(400)), None, "before the first sample");
-        let lacks_for =
-            [Some(30), Some(20), Some(5), None].map(|matched| followers.lacks_for(matched, at(400)).as_millis());
-        assert_eq!(lacks_for, [0, 200, 400, 400]);
+        let lag_duration =
+            [Some(30), Some(20), Some(5), None].map(|matched| followers.lag_duration(matched, at(400)).as_millis());
+        assert_eq!(lag_duration, [0, 200, 400, 400]);
     }
 
     #[test]

@@ -270,7 +270,7 @@ impl<P: RaftPeer> Server<P> {
         *self.peers.progress_at.lock() = now;
         promises.lock().give(term, lease, clock.now());
         if let Some(committed) = request.leader_commit {
-            self.condition.heard_commit(committed.index);
+            self.condition.record_leader_commit(committed.index);
         }
         // Reject new entries while the disk is full, because a failed write would terminate the process. This replica
         // still votes and receives heartbeats, and catches up when it has space. The exception is the blank entry that

@@ -11,7 +11,7 @@ use std::{
 };
 
 use bazaar_protocol::status::events::EventDetails;
-use bazaar_runtime::telemetry::process::require_room;
+use bazaar_runtime::telemetry::process::require_space;
 use openraft::raft::SnapshotResponse;
 
 use super::{messages::SnapshotOffer, raft_peer::RaftPeer, snapshot_send::SNAPSHOT_CHUNK_BYTES_MAX};
@@ -96,7 +96,7 @@ impl IncomingSnapshot {
         let bytes = offer.files.iter().fold(0, |sum: u64, file| sum.saturating_add(file.bytes));
         let directory = root.new_directory()?;
         // Reject the snapshot before it fills the disk, because a failed log write would terminate the process.
-        require_room(&root.path, bytes)?;
+        require_space(&root.path, bytes)?;
         let mut incoming = Self { directory, offer, position: 0, open: None };
         incoming.open_next()?;
         Ok(incoming)

@@ -28,11 +28,11 @@ const CHECK_EVERY: Duration = Duration::from_millis(300);
 /// Warns about low resources and overdue work. Never returns.
 pub(super) async fn watch(node: &Node) {
     // Backups may be on a hung network disk, which must not block the other checks.
-    tokio::join!(watch_room(node), overdue::watch(&node.data));
+    tokio::join!(watch_capacity(node), overdue::watch(&node.data));
 }
 
 /// Records this replica's free disk space and warns when stocks or holds near their limit. Never returns.
-async fn watch_room(node: &Node) {
+async fn watch_capacity(node: &Node) {
     let mut disk = Disk::new(&node.data);
     let mut ticks = ticks(CHECK_EVERY);
     loop {

@@ -85,12 +85,12 @@ fn is_needed(node: &Node, report: &RaftMetrics, index: u64) -> bool {
         let is_restoring = node.peers.get(id).state().is_restoring();
         is_restoring || (!has_failed && node.answered_recently(report, id))
     };
-    report.replication.iter().flatten().any(|(id, matched)| may_lack(*matched, index) && is_catching_up(*id))
+    report.replication.iter().flatten().any(|(id, matched)| may_be_missing(*matched, index) && is_catching_up(*id))
 }
 
 /// Whether a follower may be missing the entry at `index`. `matched` is the last entry that it is known to have. A new
 /// leader knows no follower's position yet.
-fn may_lack(matched: Option<LogId>, index: u64) -> bool {
+fn may_be_missing(matched: Option<LogId>, index: u64) -> bool {
     matched.is_none_or(|last| last.index < index)
 }
 
@@ -147,7 +147,7 @@ async fn force_purge(node: &Node, report: &RaftMetrics, index: u64) {
     // would delay the purge forever. So close the link to each such follower, which aborts the send. The follower then
     // gets a snapshot instead.
     for (id, matched) in report.replication.iter().flatten() {
-        if may_lack(*matched, index)
+        if may_be_missing(*matched, index)
             && let peer = node.peers.get(*id)
             && !peer.state().is_restoring()
             && let Some(link) = peer.link(LinkKind::Bulk)
@@ -159,14 +159,14 @@ async fn force_purge(node: &Node, report: &RaftMetrics, index: u64) {
 
 #[cfg(test)]
 mod tests {
-    use super::{LogAction, log_action, may_lack};
+    use super::{LogAction, log_action, may_be_missing};
     use crate::raft::log_store::test_entries::log_id;
 
     #[test]
     fn a_follower_whose_position_is_unknown_may_lack_any_entry() {
-        assert!(may_lack(None, 0));
-        assert!(may_lack(Some(log_id(4, 8)), 9));
-        assert!(!may_lack(Some(log_id(4, 9)), 9));
+        assert!(may_be_missing(None, 0));
+        assert!(may_be_missing(Some(log_id(4, 8)), 9));
+        assert!(!may_be_missing(Some(log_id(4, 9)), 9));
     }
 
     #[test]

@@ -100,7 +100,7 @@ impl Node {
     pub(super) fn why_stalled(&self, report: &RaftMetrics, member: RaftId) -> Option<String> {
         let matched = report.replication.as_ref()?.get(&member)?.map(|id| id.index);
         let followers = self.followers.lock();
-        if followers.lacks_for(matched, Instant::now()) > STALL_MAX {
+        if followers.lag_duration(matched, Instant::now()) > STALL_MAX {
             let refusal = self.peers.refusal(member);
             refusal.or_else(|| {
                 Some(format!("replica {} has not stored the entries from replica {}", member.replica, self.id()))

@@ -150,7 +150,7 @@ pub(crate) async fn start(
         submitted,
         work.clone(),
     ));
-    tasks.spawn(run_upkeep(Arc::clone(&node), work.clone()));
+    tasks.spawn(run_maintenance(Arc::clone(&node), work.clone()));
     tasks.spawn(leader_duties::run(Arc::clone(&node), work.clone()));
     tasks.spawn(peer_links::run(Arc::clone(&node), network, work.clone()));
     tasks.spawn(check_data(Arc::clone(&node), work.clone()));
@@ -192,7 +192,7 @@ pub(crate) async fn start(
 }
 
 /// Runs the background jobs that maintain the state and monitor disk space, until `shutdown`.
-async fn run_upkeep(node: Arc<Node>, shutdown: CancellationToken) {
+async fn run_maintenance(node: Arc<Node>, shutdown: CancellationToken) {
     let timed =
         async { tokio::join!(upgrade::raise_version(&node), sweeper::sweep_holds(&node), capacity::watch(&node)) };
     tokio::join!(shutdown.run_until_cancelled(timed), indexer::extend_index(&node, &shutdown));

@@ -70,7 +70,7 @@ impl Condition {
     }
 
     /// Records the commit index in a message from the leader.
-    pub(crate) fn heard_commit(&self, index: u64) {
+    pub(crate) fn record_leader_commit(&self, index: u64) {
         self.progress().heard(index, Instant::now());
     }
 

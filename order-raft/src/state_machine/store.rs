@@ -11,7 +11,7 @@ use std::{
 };
 
 use anyhow::{Context, Result};
-use bazaar_runtime::telemetry::process::require_room;
+use bazaar_runtime::telemetry::process::require_space;
 use bazaar_shop::{
     IdempotencyKey, Order, Stock,
     apply::{AppliedState, Changes, DIGEST_EVERY_ORDERS, Store, Totals, rows, sorted},
@@ -425,7 +425,7 @@ impl StateDb {
         // Creating a checkpoint first writes RocksDB's memory to files. If that filled the disk, RocksDB would reject
         // all later writes, and the replica would have to stop.
         let in_memory = |name| self.db().property_int_value_cf(self.family(name), CUR_SIZE_ALL_MEM_TABLES).ok()?;
-        require_room(&self.path, FAMILIES.into_iter().filter_map(in_memory).sum::<u64>())?;
+        require_space(&self.path, FAMILIES.into_iter().filter_map(in_memory).sum::<u64>())?;
         let link = || Checkpoint::new(self.db()).and_then(|checkpoint| checkpoint.create_checkpoint(path));
         // RocksDB lists its write-ahead files, and then copies them. Those of the state are empty, so it is not
         // corruption if one is deleted in between, and the next listing omits it. Real corruption fails again.
@@ -444,7 +444,7 @@ impl StateDb {
                     );
                 });
                 // If the copy filled the disk, the replica could not write its log and would stop.
-                require_room(&self.path, self.file_bytes()?)
+                require_space(&self.path, self.file_bytes()?)
                     .with_context(|| format!("cannot create the checkpoint {}", path.display()))?;
                 self.copy_rows(path).inspect_err(|_| drop(std::fs::remove_dir_all(path)))
             }

@@ -22,7 +22,7 @@ const PREPARE: &str = r#"
 umask 022; chmod 755 .; mkdir tools programs links
 for tool in ssh scp sudo apt apt-get systemctl; do ln -s "$STAND_IN" tools/$tool; done
 # The user of the services may have no access to the checkout.
-mount -n --bind "$PROGRAMS" programs
+mount -n --bind "$BINARIES" programs
 ln -s "$PWD"/programs/bazaar{,-catalog,-frontend,-order-raft} links
 export PATH=$PWD/tools:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 for n in 1 2 3 4 9; do ssh 10.0.0.$n ip address add 10.0.0.$n/24 dev eth0; done
@@ -105,7 +105,7 @@ fn as_operator(commands: &str) -> Result<()> {
         .env_clear()
         .env("PATH", std::env::var("PATH")?)
         .env("MACHINES", directory.path())
-        .env("PROGRAMS", binary(""))
+        .env("BINARIES", binary(""))
         .env("UNITS", project().join("deploy/systemd"))
         .env("STAND_IN", project().join("tests/e2e/deploy/machines.sh"))
         .output()?;

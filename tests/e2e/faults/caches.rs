@@ -218,7 +218,7 @@ async fn a_wrong_copy_in_the_catalog_is_corrected_before_the_catalog_is_ready() 
         ensure!(stock["data"]["quantity"] == LISTED_QUANTITY, "{stock}");
     }
     let leader = Name::Replica(cluster.leader().await?);
-    let divergences = cluster.wait_metric_above(leader, "bazaar_order_divergences_total", 0.0).await?;
+    let divergences = cluster.wait_metric_above(leader, "bazaar_order_catalog_resyncs_total", 0.0).await?;
     ensure!(divergences == 1.0, "the leader counts {divergences} divergences");
     cluster.check(None).await.map(drop)
 }

@@ -83,15 +83,15 @@ async fn a_leader_transfers_leadership_before_it_stops() -> Result<()> {
 }
 
 /// Timeouts longer than any stall on a busy machine.
-const NEVER_IMPATIENT: &str = "raft.election_timeout_ms = 20000\nraft.leader_silence_ms = 20000";
+const LONG_TIMEOUTS: &str = "raft.election_timeout_ms = 20000\nraft.leader_silence_ms = 20000";
 
 #[tokio::test]
 async fn a_suspended_follower_returns_without_an_election() -> Result<()> {
     // Only the follower uses the short production timeouts, so only its return can cause an election.
-    let mut cluster = Cluster::start_with(NEVER_IMPATIENT).await?;
+    let mut cluster = Cluster::start_with(LONG_TIMEOUTS).await?;
     let leader = cluster.leader().await?;
     let away = REPLICAS.into_iter().find(|id| *id != leader).context("there is no follower")?;
-    fs::write(cluster.config(), fs::read_to_string(cluster.config())?.replace(NEVER_IMPATIENT, ""))?;
+    fs::write(cluster.config(), fs::read_to_string(cluster.config())?.replace(LONG_TIMEOUTS, ""))?;
     cluster.restart(Name::Replica(away)).await?;
     let before = term(&cluster, leader).await?;
     cluster.signal(Name::Replica(away), "STOP")?;

@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 const NO_ANSWER_AFTER: Duration = Duration::from_secs(3);
 /// These tests allow no unplanned election, so the timeouts exceed any stall on a busy machine. As with the defaults,
 /// an isolated leader still trusts its quorum when its successor is elected.
-const PATIENT: &str = "[raft]\nelection_timeout_ms = 1000\nleader_silence_ms = 1000\n";
+const RELAXED_TIMEOUTS: &str = "[raft]\nelection_timeout_ms = 1000\nleader_silence_ms = 1000\n";
 /// After this time a follower has missed every heartbeat and could have started several elections.
 const AWAY_MS: u64 = 4_000;
 const CATALOG: Name = Name::Catalog;
@@ -37,7 +37,7 @@ struct Fixture {
 
 impl Fixture {
     async fn start(frontends: u16) -> Result<Self> {
-        let cluster = Cluster::start_on_network(frontends, PATIENT).await?;
+        let cluster = Cluster::start_on_network(frontends, RELAXED_TIMEOUTS).await?;
         let mut traffic = Traffic::new()?;
         let frontend = traffic.add_frontend("frontend", cluster.url_of(FRONTEND), AllowedFailures::None);
         let catalog = traffic.add_catalog("catalog", cluster.url_of(CATALOG), AllowedFailures::None);

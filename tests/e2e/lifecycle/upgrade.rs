@@ -8,7 +8,7 @@ use bazaar_harness::{Cluster, Name, cluster::wait_success, wait_until};
 use serde_json::{Value, json};
 
 /// The directory containing the earlier version's binaries.
-const PREVIOUS: &str = "BAZAAR_PREVIOUS_PROGRAMS";
+const PREVIOUS: &str = "BAZAAR_PREVIOUS_BIN_DIR";
 /// More requests than a test can send. SIGTERM ends the workload, which then still checks its orders.
 const ENDLESS: &str = "100000000";
 const TRADES: usize = 100;
@@ -29,7 +29,7 @@ async fn start_previous() -> Result<Cluster> {
     let previous =
         std::env::var_os(PREVIOUS).with_context(|| format!("{PREVIOUS} is not set; run scripts/check/upgrade"))?;
     let mut cluster = Cluster::prepare("")?.with_product_timeouts()?;
-    cluster.programs = Some(PathBuf::from(previous));
+    cluster.bin_dir = Some(PathBuf::from(previous));
     cluster.launch_all().await?;
     Ok(cluster)
 }
@@ -39,7 +39,7 @@ async fn upgrade(order: [Name; 5]) -> Result<()> {
     let records = cluster.directory().join("acknowledged");
     let arguments = ["workload", "--requests", ENDLESS, "--clients", "4", "--prob", "0.5", "--records"];
     let clients = cluster.start_bazaar("workload", &[&arguments[..], &[&records.to_string_lossy()]].concat())?;
-    cluster.programs = None;
+    cluster.bin_dir = None;
     let limited = json!({"name": "S1", "type": "buy", "quantity": 1, "limit_price": 15.99, "reference": "cart 17"});
     for name in order {
         cluster.stop(name).await?;

@@ -35,7 +35,7 @@ fn address(url: &str) -> String {
 }
 
 /// All listeners except the public one.
-fn inner_addresses(cluster: &Cluster) -> Result<Vec<String>> {
+fn internal_addresses(cluster: &Cluster) -> Result<Vec<String>> {
     let service = address(&cluster.url_of(Name::Replica(1)));
     let (host, port) = service.rsplit_once(':').context("the address has no port")?;
     let peers = format!("{host}:{}", port.parse::<u16>()? + 1);
@@ -76,7 +76,7 @@ async fn connections_without_the_right_certificate_are_rejected() -> Result<()> 
     let ca = cluster.certificate("ca.pem");
     // In TLS 1.3 the client's handshake succeeds before the server rejects it, so only the first read fails.
     let anonymous = Connector::load(ca.clone(), None)?;
-    for address in inner_addresses(&cluster)? {
+    for address in internal_addresses(&cluster)? {
         let stream = TcpStream::connect(&address).await?;
         let mut stream = anonymous.to_host(stream, "127.0.0.1").await?;
         let _ = stream.write_all(b"GET /health HTTP/1.1\r\nhost: x\r\n\r\n").await;
@@ -147,7 +147,7 @@ async fn operators_and_experiments_need_a_token_with_the_right_scope() -> Result
 async fn plain_http_is_rejected_on_every_listener() -> Result<()> {
     let cluster = Cluster::start_with_tls(1, "").await?;
     let public = address(&cluster.url());
-    for address in inner_addresses(&cluster)?.into_iter().chain([public]) {
+    for address in internal_addresses(&cluster)?.into_iter().chain([public]) {
         let mut stream = TcpStream::connect(&address).await?;
         stream.write_all(b"GET /livez HTTP/1.1\r\nhost: x\r\n\r\n").await?;
         let mut answer = String::new();

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, bail, ensure};
 use regex::{Captures, Regex};
 use tempfile::TempDir;
 
-use crate::{cluster::PATIENT_TIMEOUTS, command::run, ports::Ports, process::binary, project};
+use crate::{cluster::RELAXED_TIMEOUTS, command::run, ports::Ports, process::binary, project};
 
 /// Blocks with these words need the machines and containers of `tests/e2e/deploy`. All others run here.
 const NOT_RUN: [&str; 5] =
@@ -51,7 +51,7 @@ impl Checkout {
         for file in ["config/cluster.toml", "config/stocks.toml"] {
             fs::write(path(file), this.with_own_ports(&fs::read_to_string(project().join(file))?)?)?;
         }
-        let timeouts = PATIENT_TIMEOUTS.map(|(setting, millis)| format!("{setting} = {millis}\n")).concat();
+        let timeouts = RELAXED_TIMEOUTS.map(|(setting, millis)| format!("{setting} = {millis}\n")).concat();
         let config = fs::read_to_string(path("config/cluster.toml"))?;
         fs::write(path("config/cluster.toml"), format!("{config}\n[raft]\n{timeouts}"))?;
         symlink(binary("bazaar").parent().context("the binary has no parent directory")?, path("target/release"))?;

@@ -24,10 +24,10 @@ use crate::{
 };
 
 /// The binaries that tests start.
-const PROGRAMS: [&str; 5] = ["bazaar", "bazaar-catalog", "bazaar-frontend", "bazaar-order-raft", "bazaar-sim"];
+const BINARIES: [&str; 5] = ["bazaar", "bazaar-catalog", "bazaar-frontend", "bazaar-order-raft", "bazaar-sim"];
 /// The scripts set this variable to the directory with the binaries that they just built. It saves a Cargo invocation
 /// in each test process.
-const BUILT_PROGRAMS: &str = "BAZAAR_TEST_PROGRAMS";
+const BIN_DIR_VARIABLE: &str = "BAZAAR_TEST_BIN_DIR";
 
 /// Path of a workspace binary. In a test, the first call builds the binaries from the current sources, with
 /// the profile of the test.
@@ -39,19 +39,19 @@ pub fn binary(name: &str) -> PathBuf {
         let own = env::current_exe()?;
         let directory = own.parent().context("a binary has a parent directory")?;
         // Tools such as chaos are next to the binaries, and their scripts have built both.
-        if directory.join(PROGRAMS[0]).exists() {
+        if directory.join(BINARIES[0]).exists() {
             return Ok(directory.into());
         }
-        if let Some(built) = env::var_os(BUILT_PROGRAMS) {
+        if let Some(built) = env::var_os(BIN_DIR_VARIABLE) {
             return Ok(project().join(built).canonicalize()?);
         }
         refuse_settings()?;
         // The path of the running binary does not reveal the profile: examples in doc comments are in a temporary
         // directory.
         let build = Path::new(env!("OUT_DIR")).ancestors().find(|directory| directory.ends_with("build"));
-        let programs = build.and_then(Path::parent).context("OUT_DIR is not below a directory 'build'")?;
-        build_programs(programs)?;
-        Ok(programs.into())
+        let bin_dir = build.and_then(Path::parent).context("OUT_DIR is not below a directory 'build'")?;
+        build_binaries(bin_dir)?;
+        Ok(bin_dir.into())
     });
     DIRECTORY.as_ref().unwrap_or_else(|error| panic!("cannot prepare the binaries: {error:#}")).join(name)
 }
@@ -67,13 +67,13 @@ fn refuse_settings() -> Result<()> {
 
 /// Builds the binaries into a directory such as `target/debug`. For a test, Cargo builds only the binaries of the
 /// test's own package, so without this the test would run old binaries or find none.
-fn build_programs(directory: &Path) -> Result<()> {
+fn build_binaries(directory: &Path) -> Result<()> {
     let name = directory.file_name().context("the directory has no name")?;
     let mut cargo = Command::new(env!("CARGO"));
     cargo
         .current_dir(project())
         .args(["build", "--locked", "--workspace"])
-        .args(PROGRAMS.map(|name| format!("--bin={name}")));
+        .args(BINARIES.map(|name| format!("--bin={name}")));
     cargo.arg("--profile").arg(if name == "debug" { "dev".as_ref() } else { name });
     cargo.arg("--target-dir").arg(directory.parent().context("the directory has no parent")?);
     // Cargo set these for the test. Some build scripts watch them, so their crates would be recompiled.

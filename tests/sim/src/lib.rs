@@ -62,7 +62,7 @@ pub fn run(simulator: &Path, options: &Options) -> Result<Run> {
         output: PathBuf::from(STORY),
         restart_reasons: Vec::new(),
     };
-    let binaries = BINARIES.map(|name| options.programs.join(name));
+    let binaries = BINARIES.map(|name| options.bin_dir.join(name));
     let ended = Kernel::run(options.seed, directory.path(), &driver, &binaries);
     let story = fs::read_to_string(directory.path().join(STORY)).unwrap_or_default();
     // Hints name the configuration, whose directory is the only thing that differs between two runs of a seed.

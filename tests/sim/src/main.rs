@@ -51,9 +51,9 @@ struct Args {
     keep_going: bool,
     /// The directory with the four binaries [default: this binary's directory].
     #[arg(long, value_name = "DIR")]
-    programs: Option<PathBuf>,
+    bin_dir: Option<PathBuf>,
     /// The mutant to enable, in binaries built by scripts/check/mutants.
-    #[arg(long, value_name = "NAME", requires = "programs")]
+    #[arg(long, value_name = "NAME", requires = "bin_dir")]
     mutant: Option<String>,
     /// Run as the first simulated process, with these options in JSON.
     #[arg(long, hide = true)]
@@ -78,9 +78,9 @@ fn main() -> ExitCode {
 
 fn simulate(args: &Args) -> Result<()> {
     let simulator = env::current_exe()?;
-    let programs = args.programs.as_deref().or(simulator.parent()).context("cannot find the binary directory")?;
-    let programs = programs.canonicalize().with_context(|| format!("cannot find {}", programs.display()))?;
-    let options = Options { seed: 0, faults: args.faults.clone(), programs, mutant: args.mutant.clone() };
+    let bin_dir = args.bin_dir.as_deref().or(simulator.parent()).context("cannot find the binary directory")?;
+    let bin_dir = bin_dir.canonicalize().with_context(|| format!("cannot find {}", bin_dir.display()))?;
+    let options = Options { seed: 0, faults: args.faults.clone(), bin_dir, mutant: args.mutant.clone() };
     if let Some(seed) = args.seed {
         use_one_core(0);
         return show(bazaar_sim::run(&simulator, &Options { seed, ..options })?);
@@ -127,7 +127,7 @@ fn run_seed(args: &Args, simulator: &Path, options: &Options, totals: &Mutex<Tot
     totals.failed += 1;
     let mut command = format!("scripts/check/simulate --seed {}", options.seed);
     command.extend(args.faults.iter().map(|fault| format!(" --faults {fault}")));
-    command.extend(args.programs.iter().map(|directory| format!(" --programs {}", directory.display())));
+    command.extend(args.bin_dir.iter().map(|directory| format!(" --bin-dir {}", directory.display())));
     command.extend(args.mutant.iter().map(|mutant| format!(" --mutant {mutant}")));
     print_line(format_args!("{failure}\n  reproduce with: {command}"));
 }
@@ -146,7 +146,7 @@ fn show(Run { verdict, story, trace, simulated, directory }: Run) -> Result<()> 
 }
 
 fn report(Totals { passed, failed, simulated, summary }: Totals) -> Result<()> {
-    let seconds = processor_seconds().context("cannot read the CPU time")?;
+    let seconds = cpu_seconds().context("cannot read the CPU time")?;
     let per_hour = summary.faults.values().sum::<u64>() as f64 / seconds * 3_600.0;
     print_line(format_args!("{passed} seeds passed, with {simulated:.0?} of virtual time:\n{summary}"));
     print_line(format_args!("{seconds:.0} s of CPU time: {per_hour:.0} faults per hour"));
@@ -155,7 +155,7 @@ fn report(Totals { passed, failed, simulated, summary }: Totals) -> Result<()> {
 }
 
 /// CPU time of this process and its children; see proc_pid_stat(5).
-fn processor_seconds() -> Option<f64> {
+fn cpu_seconds() -> Option<f64> {
     let stat = fs::read_to_string("/proc/self/stat").ok()?;
     let times = stat.rsplit_once(") ")?.1.split(' ').skip(11).take(4);
     Some(times.map(|ticks| ticks.parse::<f64>().ok()).sum::<Option<f64>>()? / 100.0)

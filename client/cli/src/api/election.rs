@@ -26,7 +26,7 @@ const SENTENCE_COLUMNS: usize = 68;
 
 /// The outcome of a fault.
 #[derive(Debug)]
-pub enum Aftermath {
+pub enum FaultOutcome {
     /// The leader is the same as before the fault.
     SameLeader,
     Failover(Failover),
@@ -46,27 +46,27 @@ pub fn now() -> UnixMs {
 
 /// Waits until the `survivors` of a fault at `since` have a leader, or cannot elect one. `voters` is the number of
 /// voting replicas, in case no survivor reports it.
-pub async fn aftermath(survivors: &[Replica], voters: usize, since: UnixMs) -> Aftermath {
+pub async fn aftermath(survivors: &[Replica], voters: usize, since: UnixMs) -> FaultOutcome {
     let deadline = Instant::now() + ELECTION_TIMEOUT;
     while Instant::now() < deadline {
         let healths = join_all(survivors.iter().map(Replica::health)).await;
         if let Some((left, voters)) = lacks_majority(&healths, voters) {
-            return Aftermath::NoMajority { left, voters };
+            return FaultOutcome::NoMajority { left, voters };
         }
         if let Some(leader) = leader_among(&healths) {
             let views = join_all(survivors.iter().map(Replica::raft)).await;
             let has_responded = views.iter().flatten().any(|view| view.id == leader.id);
             // Event times are rounded down, so an election may seem to precede its cause.
             match find(leader.term, &views).filter(|failover| failover.elected >= since.floor()) {
-                None if has_responded => return Aftermath::SameLeader,
-                Some(failover) if is_complete(&failover, leader) => return Aftermath::Failover(failover),
+                None if has_responded => return FaultOutcome::SameLeader,
+                Some(failover) if is_complete(&failover, leader) => return FaultOutcome::Failover(failover),
                 // Only the leader's own events show its election, and the last step is recorded slightly late.
                 _ => {}
             }
         }
         sleep(POLL_INTERVAL).await;
     }
-    Aftermath::NoLeader
+    FaultOutcome::NoLeader
 }
 
 /// Whether the new `leader` has recorded all expected steps.

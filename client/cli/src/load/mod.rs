@@ -172,7 +172,7 @@ impl Load {
                 self.shared
                     .report
                     .lock()
-                    .complaints
+                    .problems
                     .first()
                     .cloned()
                     .unwrap_or_else(|| format!("see {}", hint::quoted("status")))
@@ -227,7 +227,7 @@ impl Load {
             && *before != now
         {
             let complaint = format!("cluster {before} was replaced by {now} during the run, so its orders are missing");
-            report.complaints.insert(0, complaint);
+            report.problems.insert(0, complaint);
         }
         Ok(report)
     }

@@ -84,9 +84,9 @@ pub struct LoadReport {
     /// The number of acknowledged orders that were missing or changed when the clients read them back.
     pub mismatches: u64,
     /// The number of acknowledged orders that could not be verified because the read failed.
-    pub unread: u64,
+    pub unverified: u64,
     /// Descriptions of the first problems that the clients found, for the user.
-    pub complaints: Vec<String>,
+    pub problems: Vec<String>,
     /// The idempotency keys of the trades whose outcome is unknown: those in flight, and those that failed but may have
     /// created an order.
     pub undecided: BTreeSet<IdempotencyKey>,
@@ -142,15 +142,15 @@ impl LoadReport {
         self.complain(complaint);
     }
 
-    /// The number of lookups and trades that failed. Failed order reads are counted in [`Self::unread`].
+    /// The number of lookups and trades that failed. Failed order reads are counted in [`Self::unverified`].
     pub fn failed(&self) -> u64 {
         self.lookup.failed + self.trade.failed
     }
 
     /// Records a problem, unless the report already has [`COMPLAINTS_MAX`] of them.
     pub(super) fn complain(&mut self, complaint: String) {
-        if self.complaints.len() < COMPLAINTS_MAX {
-            self.complaints.push(complaint);
+        if self.problems.len() < COMPLAINTS_MAX {
+            self.problems.push(complaint);
         }
     }
 
@@ -172,7 +172,7 @@ impl LoadReport {
             }
         };
         add(self.mismatches, "lost or changed order");
-        add(self.unread, "unreadable order");
+        add(self.unverified, "unreadable order");
         add(self.stale_reads, "stale read");
         add(self.failed(), "failed request");
         if let Some(planned) = self.requests
@@ -218,14 +218,14 @@ impl Report for LoadReport {
             "\ntrades: {} accepted, {} rejected, {} deduplicated",
             self.accepted, self.rejected, self.replayed
         );
-        for complaint in &self.complaints {
+        for complaint in &self.problems {
             text += &format!("\n! {complaint}");
         }
         for key in &self.undecided {
             text += &format!("\n! {}", undecided_line(key));
         }
-        if self.unread > 0 {
-            text += &format!("\nunreadable orders: {}", self.unread);
+        if self.unverified > 0 {
+            text += &format!("\nunreadable orders: {}", self.unverified);
         }
         text + &format!("\nstale reads: {}\nmismatches: {}", self.stale_reads, self.mismatches)
     }
@@ -254,7 +254,7 @@ mod tests {
     fn every_kind_of_problem_is_a_complaint() {
         let changes: [fn(&mut LoadReport); 6] = [
             |report| report.mismatches = 1,
-            |report| report.unread = 1,
+            |report| report.unverified = 1,
             |report| report.stale_reads = 1,
             |report| report.lookup.failed = 1,
             |report| report.trade.failed = 1,

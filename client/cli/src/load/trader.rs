@@ -197,7 +197,7 @@ impl Trader {
                     // The read failed despite retries, so the service is probably down. Read the remaining orders
                     // without retries, which would take too long.
                     budget = Duration::ZERO;
-                    report.unread += 1;
+                    report.unverified += 1;
                     report.fail(Request::OrderRead, format!("cannot read order {}: {failure}", record.number));
                     None
                 }

@@ -11,7 +11,7 @@
 //!   process's name, its data directory and its configuration.
 //! - `process` finds the processes by their labels, and sends them signals (ADR 0026).
 //! - `directory` manages the data directory, with its logs, pid files and lock.
-//! - `names` defines the processes, their listeners and the actions, and `programs` runs the server binaries.
+//! - `names` defines the processes, their listeners and the actions, and `binaries` runs the server binaries.
 //! - `isolation` cuts a replica off from the others, and `credentials` finds the files of `--secure`.
 //! - [`fault_guard`] undoes the faults of an experiment, however the experiment ends.
 //!
@@ -32,13 +32,13 @@
 //!
 //! Start at [`LocalCluster::act`].
 
+pub(crate) mod binaries;
 pub(crate) mod credentials;
 mod directory;
 pub mod fault_guard;
 mod isolation;
 mod names;
 mod process;
-pub(crate) mod programs;
 mod readiness;
 mod servers;
 
@@ -66,7 +66,7 @@ use crate::{
     api::{
         access::{AccessArgs, tls_of},
         admin::{Replica, configured},
-        election::{self, Aftermath},
+        election::{self, FaultOutcome},
     },
     context::{Context, reachable},
     location::{config_of, implied_data, resolved},
@@ -315,7 +315,7 @@ impl LocalCluster {
     }
 
     /// Waits for the replicas to react to the loss of `victim` at `since` and returns the outcome.
-    pub(crate) async fn aftermath(&self, victim: Name, since: UnixMs) -> Result<Aftermath> {
+    pub(crate) async fn aftermath(&self, victim: Name, since: UnixMs) -> Result<FaultOutcome> {
         let mut survivors = self.responsive_replicas()?;
         survivors.retain(|replica| Name::Replica(replica.id) != victim);
         Ok(election::aftermath(&survivors, self.context.cluster()?.replicas.len(), since).await)

@@ -27,7 +27,7 @@ use super::{
     process::{LABEL_VARIABLE, Label, Running},
 };
 use crate::{
-    local_cluster::programs::{BOOTSTRAP_VARIABLE, first_error, other_version, path_of, run},
+    local_cluster::binaries::{BOOTSTRAP_VARIABLE, first_error, other_version, path_of, run},
     output::hint,
     system::shares_namespace,
 };

@@ -94,7 +94,7 @@ fn seen_by(observers: &[&Health], leader: Option<&Health>, address: &str) -> Opt
             }
         }
     }
-    report.takes_trades = leader.is_some_and(|leader| leader.ready && !report.unreachable.contains(&leader.id));
+    report.accepts_trades = leader.is_some_and(|leader| leader.ready && !report.unreachable.contains(&leader.id));
     report.problem = if problems.is_empty() { None } else { Some(problems.join(" and ")) };
     Some(report)
 }
@@ -129,7 +129,7 @@ mod tests {
     #[test]
     fn each_faulty_link_is_named() {
         let up = Some(Up);
-        for (states, problem, takes_trades) in [
+        for (states, problem, accepts_trades) in [
             ([up, up, up], None, true),
             ([None, up, up], Some("cannot reach replica 1"), true),
             ([up, up, Some(Silent)], Some("cannot reach replica 3"), false),
@@ -137,7 +137,7 @@ mod tests {
             ([Some(Silent), None, Some(Silent)], Some("down, or cannot reach any replica"), false),
         ] {
             let found = find(&reports(states, |_| {}), None).remove(0);
-            assert_eq!((found.problem.as_deref(), found.takes_trades), (problem, takes_trades), "{states:?}");
+            assert_eq!((found.problem.as_deref(), found.accepts_trades), (problem, accepts_trades), "{states:?}");
         }
     }
 
@@ -145,8 +145,8 @@ mod tests {
     fn a_part_that_is_much_farther_than_the_others_is_named_but_healthy() {
         let remarks = |change: fn(&mut Health)| {
             let reports = reports([Some(Up); 3], change);
-            let sentence = assess(&reports, None, &find(&reports, None)).sentence;
-            sentence.replace("Healthy: replica 3 leads term 0; can lose 1 more replica", "")
+            let summary = assess(&reports, None, &find(&reports, None)).summary;
+            summary.replace("Healthy: replica 3 leads term 0; can lose 1 more replica", "")
         };
         assert_eq!(remarks(|_| {}), "");
         assert_eq!(remarks(|health| health.round_trips_ms.clear()), "; frontend a:1 is 100 ms from replica 3");

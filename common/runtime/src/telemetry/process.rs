@@ -51,7 +51,7 @@ pub fn free_bytes(directory: &Path) -> u64 {
 }
 
 /// Fails with `StorageFull` if the disk of `directory` has fewer than `bytes` bytes free.
-pub fn require_room(directory: &Path, bytes: u64) -> io::Result<()> {
+pub fn require_space(directory: &Path, bytes: u64) -> io::Result<()> {
     let free = free_bytes(directory);
     if bytes <= free {
         return Ok(());
@@ -76,13 +76,13 @@ fn number_after(text: &str, name: &str) -> Option<f64> {
 
 #[cfg(test)]
 mod tests {
-    use super::{number_after, record_start, render, require_room};
+    use super::{number_after, record_start, render, require_space};
 
     #[test]
     fn a_full_disk_is_reported_with_both_sizes() {
         let directory = tempfile::tempdir().unwrap();
-        require_room(directory.path(), 1).unwrap();
-        let error = require_room(directory.path(), u64::MAX).unwrap_err().to_string();
+        require_space(directory.path(), 1).unwrap();
+        let error = require_space(directory.path(), u64::MAX).unwrap_err().to_string();
         assert!(error.contains("18446744073710 MB needed"), "{error}");
     }
 

@@ -22,12 +22,12 @@ pub(super) fn state(view: &View) -> Markup {
         ClusterState::Unavailable => "unavailable",
         ClusterState::Unknown => "unknown",
     };
-    let sentence = &view.condition.sentence;
-    let (verdict, reasons) = sentence.split_once(": ").unwrap_or((sentence, ""));
+    let summary = &view.condition.summary;
+    let (verdict, reasons) = summary.split_once(": ").unwrap_or((summary, ""));
     html! {
         div #banner class={ "banner " (class) } {
             p.sentence aria-hidden="true" { strong { (verdict) } " " span { (reasons) } }
-            p.visually-hidden role="status" { (view.steady.sentence) }
+            p.visually-hidden role="status" { (view.steady.summary) }
             p.now { (&clock(view.at_unix_ms)[..8]) " UTC" }
         }
         div #warnings role="status" { @for warning in &view.warnings { p { (warning) } } }

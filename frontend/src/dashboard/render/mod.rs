@@ -207,7 +207,7 @@ mod tests {
     #[test]
     fn texts_from_processes_are_escaped() {
         let mut view = fixtures::view();
-        view.condition.sentence = "<img src=x>".into();
+        view.condition.summary = "<img src=x>".into();
         view.warnings.insert("<img src=y>".into());
         view.events[0].1.what = "<script>alert(1)</script>".into();
         let page = rendered(&view);

@@ -61,7 +61,7 @@ pub(crate) const NO_LEADER: &str = "no leader yet";
 pub(crate) const NO_PATH: &str = "path not found";
 pub(crate) const NO_TOKEN: &str = "missing token";
 pub(crate) const UNKNOWN_TOKEN: &str = "the token is invalid or has expired";
-pub(crate) const OTHER_WEBSITE: &str = "cross-site Origin header";
+pub(crate) const CROSS_SITE: &str = "cross-site Origin header";
 pub(crate) const QUEUE_IS_FULL: &str = "too many requests are waiting for the leader";
 
 /// The timestamp of every order.

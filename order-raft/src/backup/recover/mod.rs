@@ -138,7 +138,7 @@ pub fn recover(directories: &[PathBuf], data: &Path, config: &ClusterConfig) -> 
     copy_newest(
         &states,
         &Generations::open(&work)?.current()?,
-        |bytes| draft.require_room(bytes, config),
+        |bytes| draft.require_space(bytes, config),
         &mut skipped,
     )?;
     let state = ReplicatedState::open(&work)?;
@@ -227,12 +227,12 @@ fn find_states(sources: &[StoppedReplica], skipped: &mut Vec<String>) -> Vec<(Lo
 fn copy_newest(
     states: &[(LogId, PathBuf)],
     target: &Path,
-    require_room: impl Fn(u64) -> Result<()>,
+    require_space: impl Fn(u64) -> Result<()>,
     skipped: &mut Vec<String>,
 ) -> Result<()> {
     let opened = states.iter().map(|(_, path)| StateDb::open_read_only(path)).collect::<Result<Vec<_>>>()?;
     for (number, base) in opened.iter().enumerate() {
-        require_room(base.file_bytes()?)?;
+        require_space(base.file_bytes()?)?;
         let others: Vec<&StateDb> = opened[..number].iter().chain(&opened[number + 1..]).collect();
         let faults = Faults::new(None);
         let copy = StateDb::open(target, faults.clone())?;

@@ -146,8 +146,8 @@ fn flush(fatal: &Fatal, sync: impl FnOnce() -> Result<(), Fault>) -> io::Result<
 
 /// Updates the metrics for one fsync that served this many waiters.
 fn count(waiters: usize) {
-    metrics::LOG_FLUSHES.counter().increment(1);
-    metrics::LOG_CALLBACKS.histogram().record(f64::from(u32::try_from(waiters).unwrap_or(u32::MAX)));
+    metrics::LOG_FSYNCS.counter().increment(1);
+    metrics::LOG_WRITES_PER_FSYNC.histogram().record(f64::from(u32::try_from(waiters).unwrap_or(u32::MAX)));
 }
 
 #[cfg(test)]

@@ -43,7 +43,7 @@ struct Arguments {
     frontends: u16,
     /// Directory with the binaries to test [default: this binary's directory].
     #[arg(long, value_parser = |directory: &str| std::fs::canonicalize(directory))]
-    programs: Option<PathBuf>,
+    bin_dir: Option<PathBuf>,
 }
 
 // One thread for the clients, as in the tests (`tests/e2e/chaos.rs`).
@@ -53,7 +53,7 @@ async fn main() -> ExitCode {
 }
 
 async fn run(arguments: Arguments) -> Result<()> {
-    let Arguments { minutes, seed, faults, frontends, programs } = arguments;
+    let Arguments { minutes, seed, faults, frontends, bin_dir } = arguments;
     ensure!(
         minutes > 0.0 && minutes < 100_000.0,
         "--minutes: expected a number above 0 and below 100000, got {minutes}"
@@ -65,7 +65,7 @@ async fn run(arguments: Arguments) -> Result<()> {
         let end_of_round = end.min(Instant::now() + ROUND_MAX);
         print_line(format_args!("seed {seed}: {frontends} frontends, {} kinds of faults", faults.len()));
         let mut cluster = prepare_cluster(frontends)?;
-        cluster.programs.clone_from(&programs);
+        cluster.bin_dir.clone_from(&bin_dir);
         let round = run_round(cluster, seed, &faults, end_of_round);
         tokio::select! {
             report = round => all.merge(report?),

@@ -135,11 +135,11 @@ impl Chaos {
         self.inject_while(faults, |report| report.count() < total).await
     }
 
-    /// Injects faults while `go_on` is true. Each kind is injected once before one is repeated.
-    async fn inject_while(&mut self, faults: &[Fault], go_on: impl Fn(&Report) -> bool) -> Result<()> {
+    /// Injects faults while `should_continue` is true. Each kind is injected once before one is repeated.
+    async fn inject_while(&mut self, faults: &[Fault], should_continue: impl Fn(&Report) -> bool) -> Result<()> {
         self.traffic.wait_trades_and_lookups().await?;
         let mut left = Vec::new();
-        while go_on(&self.report) {
+        while should_continue(&self.report) {
             if left.is_empty() {
                 left = faults.to_vec();
                 left.shuffle(&mut self.rng);

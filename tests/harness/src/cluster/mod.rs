@@ -69,7 +69,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// tests assume a stable leader. A killed leader is still replaced immediately, because its connections close.
 ///
 /// A test overrides one of them with a line such as `raft.election_timeout_ms = 5000`.
-pub(crate) const PATIENT_TIMEOUTS: [(&str, u64); 2] = [("election_timeout_ms", 1_000), ("leader_silence_ms", 2_000)];
+pub(crate) const RELAXED_TIMEOUTS: [(&str, u64); 2] = [("election_timeout_ms", 1_000), ("leader_silence_ms", 2_000)];
 
 /// A cluster in a temporary directory. Dropping it kills the processes and removes the directory.
 #[derive(Debug)]
@@ -83,7 +83,7 @@ pub struct Cluster {
     client: reqwest::Client,
     /// Settings that the test adds to the configuration.
     extra_config: String,
-    /// Whether the configuration has [`PATIENT_TIMEOUTS`].
+    /// Whether the configuration has [`RELAXED_TIMEOUTS`].
     is_patient: bool,
     frontends: u16,
     /// Certificates are in the directory `certs`.
@@ -93,7 +93,7 @@ pub struct Cluster {
     /// Preloaded into each process to inject disk and clock faults.
     shim: Option<Shim>,
     /// The directory with the binaries of another version, for processes that start from now on.
-    pub programs: Option<PathBuf>,
+    pub bin_dir: Option<PathBuf>,
 }
 
 /// Offset of a frontend's three ports in the block.
@@ -209,7 +209,7 @@ impl Cluster {
             uses_tls: false,
             token: None,
             shim: None,
-            programs: None,
+            bin_dir: None,
         };
         cluster.write_config(&REPLICAS)?;
         cluster.write_stocks(STOCKS.map(|name| (name, 15.99, LISTED_QUANTITY)))?;
@@ -229,7 +229,7 @@ impl Cluster {
     pub fn write_config(&self, replicas: &[u64]) -> Result<()> {
         let address = |offset| self.address(offset);
         let mut timeouts = String::new();
-        for (setting, millis) in PATIENT_TIMEOUTS {
+        for (setting, millis) in RELAXED_TIMEOUTS {
             if self.is_patient && !self.extra_config.contains(setting) {
                 writeln!(timeouts, "raft.{setting} = {millis}")?;
             }
@@ -336,7 +336,7 @@ impl Cluster {
 
     /// What [`Process::start`] needs to start a binary.
     fn program(&self, name: &str) -> String {
-        self.programs.as_ref().map_or(name.into(), |directory| directory.join(name).to_string_lossy().into_owned())
+        self.bin_dir.as_ref().map_or(name.into(), |directory| directory.join(name).to_string_lossy().into_owned())
     }
 
     pub fn has_exited(&mut self, name: Name) -> Result<bool> {

@@ -238,7 +238,7 @@ impl<'a> Cluster<'a> {
         variables.extend(mutant_variable(self.context));
         Ok(Program {
             host: node.host(),
-            path: self.context.options.programs.join(name),
+            path: self.context.options.bin_dir.join(name),
             arguments: words(&format!("--config {config} {arguments}")),
             variables,
             output: format!("{node}.log").into(),
@@ -353,7 +353,7 @@ pub(super) async fn command(context: &Context, program: &str, arguments: &str) -
     variables.extend(mutant_variable(context));
     let program = Program {
         host: Host::DRIVER,
-        path: context.options.programs.join(program),
+        path: context.options.bin_dir.join(program),
         arguments: words(arguments),
         variables,
         output: output.clone(),

@@ -53,7 +53,7 @@ pub struct Options {
     /// If this is empty, the seed chooses.
     pub faults: Vec<Fault>,
     /// The directory with the four binaries, as an absolute path.
-    pub programs: PathBuf,
+    pub bin_dir: PathBuf,
     /// A mutant from `tests/mutants.patch`.
     pub mutant: Option<String>,
 }

@@ -36,13 +36,13 @@ pub(super) async fn names_the_faulty_process(cluster: &Cluster<'_>, dice: &Dice)
     begin.send().await?;
     for _ in 0..SAMPLES {
         sleep(SAMPLE_PAUSE).await;
-        let (_, sentence) = status(cluster).await?;
-        cluster.context.tell(format_args!("  {sentence}"));
+        let (_, summary) = status(cluster).await?;
+        cluster.context.tell(format_args!("  {summary}"));
         // Naming the leader does not count as blame.
-        let findings = sentence.split_once("; ").map_or("", |(_, findings)| findings);
+        let findings = summary.split_once("; ").map_or("", |(_, findings)| findings);
         let is_named = |node: &Node| findings.contains(&name_in_status(*node));
         let is_fair = is_named(&faulty) || !nodes.iter().any(is_named);
-        ensure!(is_fair, "{faulty} {what}, but the status blames only others: {sentence}");
+        ensure!(is_fair, "{faulty} {what}, but the status blames only others: {summary}");
     }
     cluster.context.count("diagnoses of one fault", 1);
     end.send().await.map(drop)

@@ -37,8 +37,8 @@ const CONTRADICTIONS_MAX: usize = 6;
 /// Whether `bazaar status` succeeds, and its verdict.
 pub(super) async fn status(cluster: &Cluster<'_>) -> Result<(bool, String)> {
     let (code, output) = bazaar(cluster.context, "status --output json").await?;
-    let sentence = first_json(&output).and_then(|report| Some(report["sentence"].as_str()?.to_owned()));
-    Ok((code == 0, sentence.with_context(|| format!("no status in: {output}"))?))
+    let summary = first_json(&output).and_then(|report| Some(report["summary"].as_str()?.to_owned()));
+    Ok((code == 0, summary.with_context(|| format!("no status in: {output}"))?))
 }
 
 /// A command's result, possibly followed by an error.
@@ -71,13 +71,13 @@ async fn find_leader(cluster: &Cluster<'_>) -> Option<(Node, u64)> {
 pub(super) async fn calms_down(cluster: &Cluster<'_>) -> Result<(Node, u64)> {
     let deadline = cluster.context.now() + HEAL_MAX;
     loop {
-        let (_, sentence) = status(cluster).await?;
-        if sentence.starts_with("Healthy")
+        let (_, summary) = status(cluster).await?;
+        if summary.starts_with("Healthy")
             && let Some(leader) = find_leader(cluster).await
         {
             return Ok(leader);
         }
-        ensure!(cluster.context.now() < deadline, "the cluster did not heal: {sentence}");
+        ensure!(cluster.context.now() < deadline, "the cluster did not heal: {summary}");
         sleep(POLL_PAUSE).await;
     }
 }
@@ -106,8 +106,8 @@ pub(super) async fn elects_on_slow_disks(cluster: &Cluster<'_>, dice: &Dice) -> 
     cluster.context.tell(format_args!("all disks take {time:?} per fsync"));
     set_syncs(time).await?;
     sleep(4 * POLL_PAUSE).await;
-    let (_, sentence) = status(cluster).await?;
-    ensure!(sentence.contains(" is slow ("), "the status does not report the slow disks: {sentence}");
+    let (_, summary) = status(cluster).await?;
+    ensure!(summary.contains(" is slow ("), "the status does not report the slow disks: {summary}");
 
     cluster.context.tell(format_args!("{leader} is killed"));
     let _down = cluster.stop(leader, Signal::Kill).await?;
@@ -257,9 +257,8 @@ pub(super) async fn hold_under_faults(cluster: &Cluster<'_>, clients: &Clients<'
         let (trades, status, readiness) = tokio::join!(clients.can_trade(), status(cluster), readiness);
         let is_ready = readiness.iter().any(Result::is_ok);
         let readyz = readiness.iter().flat_map(|it| it.as_ref().err()).map(|why| format!("\n    not ready: {why}"));
-        let (trades, (is_available, sentence)) = (trades?, status?);
-        let seen =
-            format!("trades {}; {sentence}{}", if trades { "commit" } else { "fail" }, String::from_iter(readyz));
+        let (trades, (is_available, summary)) = (trades?, status?);
+        let seen = format!("trades {}; {summary}{}", if trades { "commit" } else { "fail" }, String::from_iter(readyz));
         context.tell(format_args!("  {seen}"));
         let is_true = is_available == trades && is_ready == trades;
         contradictions = if is_true { 0 } else { contradictions + 1 };
@@ -269,7 +268,7 @@ pub(super) async fn hold_under_faults(cluster: &Cluster<'_>, clients: &Clients<'
             context.count(if trades { "checks with trades" } else { "checks without trades" }, 1);
             return Ok(());
         }
-        ensure!(trades || !is_required || context.now() < deadline, "trades did not resume: {sentence}");
+        ensure!(trades || !is_required || context.now() < deadline, "trades did not resume: {summary}");
         sleep(POLL_PAUSE).await;
     }
 }
@@ -283,13 +282,13 @@ pub(super) async fn heals(cluster: &Cluster<'_>, clients: &Clients<'_>, faults: 
         sleep(POLL_PAUSE / 10).await;
     }
     loop {
-        let (_, sentence) = status(cluster).await?;
-        context.tell(format_args!("  {sentence}"));
-        if faults.have_ended() && sentence.starts_with("Healthy") && clients.can_trade().await? {
+        let (_, summary) = status(cluster).await?;
+        context.tell(format_args!("  {summary}"));
+        if faults.have_ended() && summary.starts_with("Healthy") && clients.can_trade().await? {
             return Ok(true);
         }
         if context.now() > deadline {
-            ensure!(!have_a_state(cluster, faults, &cluster.replicas), "the cluster did not heal: {sentence}");
+            ensure!(!have_a_state(cluster, faults, &cluster.replicas), "the cluster did not heal: {summary}");
             context.count("runs that lost all usable states", 1);
             return Ok(false);
         }

@@ -69,7 +69,7 @@ pub(crate) struct Kernel {
 impl Kernel {
     /// Runs `driver` in `directory` until it exits, and then kills all processes that it started.
     ///
-    /// `programs` are the binaries that the driver will start. Nothing runs unless the kernel can control them all.
+    /// `binaries` are those that the driver will start. Nothing runs unless the kernel can control them all.
     pub(crate) fn run(seed: u64, directory: &Path, driver: &Program, binaries: &[PathBuf]) -> Result<Ended> {
         let shim = Shim::install(directory)?.library();
         fs::write(directory.join(RUNTIME_FILE), RUNTIME)?;

@@ -25,7 +25,7 @@ use super::stocks::{Policy, StockArgs};
 use crate::{
     api::{
         admin::{Replica, wait_healthy},
-        election::{self, Aftermath},
+        election::{self, FaultOutcome},
     },
     commands::operations::check,
     context::Context,
@@ -138,7 +138,7 @@ struct Round {
     /// The longest pause while the victim was out of service. It can have another cause, such as a slow disk.
     longest_pause_ms: f64,
     /// When the fault and the victim's recovery started, in seconds since the start of the round.
-    down_s: (f64, f64),
+    fault_window_s: (f64, f64),
     /// The number of seconds from the fault until the cluster was healthy again.
     away_s: f64,
     /// The number of lookups and trades that failed.
@@ -154,7 +154,7 @@ struct FailoverReport {
     /// The median pause across all rounds.
     median_ms: f64,
     /// The longest pause of any round.
-    worst_ms: f64,
+    max_ms: f64,
     failed: u64,
     /// The result of `bazaar check` after the last round.
     #[serde(flatten)]
@@ -192,7 +192,7 @@ impl FailoverReport {
         let mut points = Vec::new();
         let mut periods = Vec::new();
         let mut round_start_s = 0.0;
-        for Round { victim, leader, down_s: (from_s, to_s), clients, .. } in &self.rounds {
+        for Round { victim, leader, fault_window_s: (from_s, to_s), clients, .. } in &self.rounds {
             for (step, slowest_ms) in clients.timelines.get(&request).into_iter().flatten() {
                 points.push((round_start_s + *step as f64 * step_s, *slowest_ms));
             }
@@ -226,11 +226,11 @@ impl Report for FailoverReport {
             rounds += &format!("\n\nthe slowest failover, in round {number}, counted from the fault:\n{steps}");
         }
         let mut checks = self.comparison.to_text(colour);
-        for complaint in self.rounds.iter().flat_map(|round| &round.clients.complaints) {
+        for complaint in self.rounds.iter().flat_map(|round| &round.clients.problems) {
             checks += &format!("\n! {}", wrapped(complaint, COLUMNS - 2).replace('\n', "\n  "));
         }
         let pause =
-            format!("trades were interrupted for {:.1} ms (median), at most {:.1} ms", self.median_ms, self.worst_ms);
+            format!("trades were interrupted for {:.1} ms (median), at most {:.1} ms", self.median_ms, self.max_ms);
         format!("{rounds}\n\n{checks}\n\n{pause}; {}", counted(self.failed, "error"))
     }
 }
@@ -308,7 +308,7 @@ impl Experiment<'_> {
         let gaps = Spread::of(rounds.iter().map(|round| round.gap.total_ms)).expect("there is at least one round");
         let how = self.args.how;
         let failed = rounds.iter().map(|round| round.failed).sum();
-        Ok(FailoverReport { how, rounds, median_ms: gaps.median, worst_ms: gaps.max, failed, comparison })
+        Ok(FailoverReport { how, rounds, median_ms: gaps.median, max_ms: gaps.max, failed, comparison })
     }
 
     /// Starts clients, takes one replica out of service, restores it, and stops the clients. `number` counts from 1.
@@ -333,7 +333,7 @@ impl Experiment<'_> {
 
         // The clients keep running, because the victim must also catch up under load.
         let seconds = |time: UnixMs| (time - start).round() / 1_000.0;
-        let down_s = (seconds(fault_at), seconds(load.now_ms()));
+        let fault_window_s = (seconds(fault_at), seconds(load.now_ms()));
         self.guard.restore(victim.id).await?;
         wait_healthy(&self.replicas).await?;
         let away_s = (load.now_ms() - fault_at).round() / 1_000.0;
@@ -347,7 +347,7 @@ impl Experiment<'_> {
             gap,
             steps: failover.map(|failover| election::lines(&failover.steps, fault_at)).unwrap_or_default(),
             longest_pause_ms,
-            down_s,
+            fault_window_s,
             away_s,
             failed: clients.failed(),
             clients,
@@ -389,9 +389,9 @@ impl Experiment<'_> {
         let runs = |replica: &&Replica| replica.id != victim || matches!(self.args.how, How::Transfer | How::Isolate);
         let observers: Vec<Replica> = self.replicas.iter().filter(runs).cloned().collect();
         match election::aftermath(&observers, self.replicas.len(), since).await {
-            Aftermath::SameLeader => Ok(None),
-            Aftermath::Failover(failover) => Ok(Some(failover)),
-            Aftermath::NoMajority { .. } | Aftermath::NoLeader => {
+            FaultOutcome::SameLeader => Ok(None),
+            FaultOutcome::Failover(failover) => Ok(Some(failover)),
+            FaultOutcome::NoMajority { .. } | FaultOutcome::NoLeader => {
                 bail!("there is no new leader; see {}", hint::quoted("status"))
             }
         }
@@ -425,7 +425,7 @@ mod tests {
             gap,
             steps: Vec::new(),
             longest_pause_ms: longest_ms,
-            down_s: (0.1, 1.2),
+            fault_window_s: (0.1, 1.2),
             away_s: 1.1,
             failed: 0,
             clients,

@@ -66,7 +66,7 @@ pub fn run(context: &Context, args: &TokensArgs) -> Result<()> {
 
 /// A new token.
 #[derive(Debug, Serialize)]
-pub(super) struct Made {
+pub(super) struct NewToken {
     /// The secret that the client sends.
     pub(super) token: String,
     /// The entry for the servers' token file. It contains only a hash of the secret.
@@ -74,7 +74,7 @@ pub(super) struct Made {
 }
 
 /// Generates a random token with the name, scopes, account and lifetime in `args`.
-pub(super) fn made(args: &NewArgs) -> Made {
+pub(super) fn made(args: &NewArgs) -> NewToken {
     let token = format!("{PREFIX}{:032x}{:032x}", rand::random::<u128>(), rand::random::<u128>());
     let scopes: Vec<String> = args.scopes.iter().map(|scope| format!("\"{scope}\"")).collect();
     let mut entry =
@@ -87,10 +87,10 @@ pub(super) fn made(args: &NewArgs) -> Made {
     if let Some(days) = args.days {
         entry += &format!("expires = {}\n", date_in(days));
     }
-    Made { token, entry }
+    NewToken { token, entry }
 }
 
-impl Report for Made {
+impl Report for NewToken {
     fn to_text(&self, _colour: bool) -> String {
         format!(
             "{}\n\nSave the token now: it cannot be shown again. Add this to the token file:\n\n{}",

@@ -49,7 +49,7 @@ pub(super) fn diagnose<'a>(
         {
             // The replicas that could not be queried may have a leader and a quorum, and a frontend knows that. But if
             // no replica can be queried, the caller's credentials are invalid, and the command must fail.
-            let verdict = match frontends.iter().find(|frontend| frontend.takes_trades) {
+            let verdict = match frontends.iter().find(|frontend| frontend.accepts_trades) {
                 Some(frontend) if !replicas.voters.is_empty() => Verdict::FrontendTrades { address: &frontend.address },
                 _ => Verdict::Denied,
             };
@@ -183,7 +183,7 @@ impl<'a> Replicas<'a> {
             return Diagnosis { verdict: Verdict::NoSpace { leader }, findings };
         }
         let mut unreliable = unreliable(&self.responding, leader);
-        let trading: Vec<&FrontendReport> = frontends.iter().filter(|frontend| frontend.takes_trades).collect();
+        let trading: Vec<&FrontendReport> = frontends.iter().filter(|frontend| frontend.accepts_trades).collect();
         for id in self.voters.iter().map(|health| health.id) {
             // A voter that no trading frontend reaches counts as unreliable, because as the leader it could serve
             // nobody.

@@ -27,7 +27,7 @@
 //! reports    replica 1 refuses connections; replica 2 follows replica 3; replica 3 leads term 7 and is ready
 //! verdict    Trading, with 0 spare replicas: 2 replicas work, and the quorum is 2
 //! findings   Absent, for replica 1
-//! sentence   Degraded: replica 3 leads term 7; cannot lose another replica; replica 1 is down (refused)
+//! summary    Degraded: replica 3 leads term 7; cannot lose another replica; replica 1 is down (refused)
 //! ```
 //!
 //! Start reading at `diagnose` in `diagnosis.rs`.
@@ -114,7 +114,7 @@ pub struct FrontendReport {
     /// What is wrong with the frontend or its links, if anything.
     pub problem: Option<String>,
     /// Whether the frontend accepts trades. It may do so despite a problem, for example without a catalog.
-    pub takes_trades: bool,
+    pub accepts_trades: bool,
     /// The round trip to each replica that the frontend reaches, in milliseconds.
     pub round_trips_ms: BTreeMap<ReplicaId, f64>,
     pub catalog_round_trip_ms: Option<f64>,
@@ -126,7 +126,7 @@ pub struct FrontendReport {
 impl FrontendReport {
     /// Creates the report of a frontend that accepts trades if and only if `problem` is `None`.
     pub fn new(address: &str, problem: Option<String>) -> Self {
-        Self { address: address.to_owned(), takes_trades: problem.is_none(), problem, ..Self::default() }
+        Self { address: address.to_owned(), accepts_trades: problem.is_none(), problem, ..Self::default() }
     }
 }
 
@@ -154,7 +154,7 @@ pub enum Blocker {
 pub struct ClusterHealth {
     pub state: ClusterState,
     /// The state with its reasons, in one line.
-    pub sentence: String,
+    pub summary: String,
     /// Why the cluster accepts no trades. `None` unless the state is [`ClusterState::Unavailable`].
     pub blocker: Option<Blocker>,
     /// The leader's last log index. `None` unless the leader responded and the cluster accepts trades.
@@ -170,8 +170,8 @@ pub fn assess(reports: &[ReplicaReport], catalog: Option<&str>, frontends: &[Fro
         Verdict::Trading { leader, .. } => Some(leader.last_log_index.unwrap_or(0)),
         _ => None,
     };
-    let sentence = wording::sentence(&diagnosis);
-    ClusterHealth { state: diagnosis.state(), sentence, blocker: diagnosis.blocker(), leader_last }
+    let summary = wording::summary(&diagnosis);
+    ClusterHealth { state: diagnosis.state(), summary, blocker: diagnosis.blocker(), leader_last }
 }
 
 /// Returns the voting members according to the replica with the highest commit index. The configuration and removed

@@ -41,7 +41,7 @@ fn leader() -> ReplicaReport {
 #[test]
 fn a_leader_with_two_followers_is_healthy() {
     let found = assess(&[follower(1), follower(2), leader()], None, &ready());
-    assert_eq!(found.sentence, "Healthy: replica 3 leads term 7; can lose 1 more replica");
+    assert_eq!(found.summary, "Healthy: replica 3 leads term 7; can lose 1 more replica");
     assert_eq!((found.state, found.leader_last), (ClusterState::Healthy, Some(40)));
 }
 
@@ -49,7 +49,7 @@ fn a_leader_with_two_followers_is_healthy() {
 fn the_sentence_says_how_long_the_leader_has_led() {
     let leader = ReplicaReport { leads_for: Some(Duration::from_secs(192)), ..leader() };
     let found = assess(&[follower(1), follower(2), leader], None, &ready());
-    assert_eq!(found.sentence, "Healthy: replica 3 leads term 7 for 3 m 12 s; can lose 1 more replica");
+    assert_eq!(found.summary, "Healthy: replica 3 leads term 7 for 3 m 12 s; can lose 1 more replica");
     let texts = [0, 59, 3_661, 100_000].map(|seconds| format_duration(Duration::from_secs(seconds)));
     assert_eq!(texts, ["0 s", "59 s", "1 h 1 m", "1 d 3 h"]);
 }
@@ -59,7 +59,7 @@ fn machines_that_disagree_degrade_the_cluster() {
     let mut first = follower(1);
     first.health.as_mut().unwrap().disagreement = Some("other tokens".into());
     let found = assess(&[first, follower(2), leader()], None, &ready());
-    assert_eq!(found.sentence, "Degraded: replica 3 leads term 7; can lose 1 more replica; other tokens");
+    assert_eq!(found.summary, "Degraded: replica 3 leads term 7; can lose 1 more replica; other tokens");
 }
 
 #[test]
@@ -71,7 +71,7 @@ fn without_reports_the_state_is_unknown() {
 fn a_lost_replica_degrades_the_cluster_and_is_named() {
     let found = assess(&[down(1, "refused"), follower(2), leader()], None, &ready());
     assert_eq!(
-        found.sentence,
+        found.summary,
         "Degraded: replica 3 leads term 7; cannot lose another replica; replica 1 is down (refused)"
     );
     assert_eq!(found.state, ClusterState::Degraded);
@@ -82,7 +82,7 @@ fn a_frontend_speaks_for_a_leader_that_refuses_the_caller() {
     let refusing = |id| ReplicaReport { health: Err(Absence::Denied("not permitted".into())), ..follower(id) };
     let reports = [follower(1), follower(2), refusing(3)];
     let found = assess(&reports, None, &ready());
-    assert_eq!(found.sentence, "Degraded: frontend a:1 accepts trades; replica 3: not permitted");
+    assert_eq!(found.summary, "Degraded: frontend a:1 accepts trades; replica 3: not permitted");
     assert_eq!(found.state, ClusterState::Degraded);
     assert_eq!(assess(&reports, None, &[frontend("a:1", Some("no leader"))]).state, ClusterState::Unknown);
     assert_eq!(
@@ -97,7 +97,7 @@ fn less_than_a_quorum_is_unavailable() {
     let silent = ReplicaReport { health: Err(Absence::Silent("timeout".into())), ..follower(3) };
     let found = assess(&[follower(1), down(2, "refused"), silent], None, &ready());
     assert_eq!(
-        found.sentence,
+        found.summary,
         "Unavailable: no quorum: 1 of 3 replicas reachable, need 2; replica 2 is down (refused), replica 3 is silent (timeout)"
     );
     assert_eq!(found.state, ClusterState::Unavailable);
@@ -108,7 +108,7 @@ fn a_joining_replica_does_not_count_for_the_quorum() {
     let joining = replica(1, Role::Joining, None);
     let found = assess(&[joining, down(2, "refused"), leader()], None, &ready());
     assert_eq!(found.state, ClusterState::Unavailable);
-    assert!(found.sentence.contains("replica 1 does not vote (joining)"), "{}", found.sentence);
+    assert!(found.summary.contains("replica 1 does not vote (joining)"), "{}", found.summary);
 }
 
 #[test]
@@ -120,18 +120,15 @@ fn the_membership_takes_precedence_over_the_configuration() {
     let mut removed = follower(1);
     removed.health.as_mut().unwrap().committed = Some(30);
     let found = assess(&[removed.clone(), follower(2), leader.clone(), down(4, "refused")], None, &ready());
-    assert_eq!(found.sentence, "Healthy: replica 3 leads term 7; cannot lose another replica");
+    assert_eq!(found.summary, "Healthy: replica 3 leads term 7; cannot lose another replica");
     let found = assess(&[removed, down(2, "refused"), leader], None, &ready());
-    assert_eq!(
-        found.sentence,
-        "Unavailable: no quorum: 1 of 2 replicas reachable, need 2; replica 2 is down (refused)"
-    );
+    assert_eq!(found.summary, "Unavailable: no quorum: 1 of 2 replicas reachable, need 2; replica 2 is down (refused)");
 }
 
 #[test]
 fn no_leader_and_a_leader_that_is_not_ready_are_unavailable() {
     let found = assess(&[follower(1), follower(2), replica(3, Role::Candidate, None)], None, &ready());
-    assert!(found.sentence.starts_with("Unavailable: no leader: 3 voting replicas reachable"), "{}", found.sentence);
+    assert!(found.summary.starts_with("Unavailable: no leader: 3 voting replicas reachable"), "{}", found.summary);
     let mut unready = leader();
     unready.health.as_mut().unwrap().ready = false;
     assert_eq!(assess(&[follower(1), follower(2), unready], None, &ready()).state, ClusterState::Unavailable);
@@ -141,10 +138,10 @@ fn no_leader_and_a_leader_that_is_not_ready_are_unavailable() {
 fn a_candidate_or_a_catalog_without_a_lease_degrades_the_cluster() {
     let lost = replica(1, Role::Candidate, None);
     let found = assess(&[lost, follower(2), leader()], None, &ready());
-    assert!(found.sentence.contains("replica 1 does not follow replica 3 (candidate)"), "{}", found.sentence);
-    assert!(found.sentence.contains("cannot lose another replica"), "{}", found.sentence);
+    assert!(found.summary.contains("replica 1 does not follow replica 3 (candidate)"), "{}", found.summary);
+    assert!(found.summary.contains("cannot lose another replica"), "{}", found.summary);
     let found = assess(&[follower(1), follower(2), leader()], Some("no lease"), &ready());
-    assert_eq!(found.sentence, "Degraded: replica 3 leads term 7; can lose 1 more replica; catalog: no lease");
+    assert_eq!(found.summary, "Degraded: replica 3 leads term 7; can lose 1 more replica; catalog: no lease");
 }
 
 #[test]
@@ -152,7 +149,7 @@ fn the_leader_with_the_highest_term_counts() {
     let mut old = replica(1, Role::Leader, Some(1));
     old.health.as_mut().unwrap().term = 6;
     let found = assess(&[old, follower(2), leader()], None, &ready());
-    assert!(found.sentence.starts_with("Degraded: replica 3 leads term 7"), "{}", found.sentence);
+    assert!(found.summary.starts_with("Degraded: replica 3 leads term 7"), "{}", found.summary);
 }
 
 #[test]
@@ -160,24 +157,20 @@ fn one_working_frontend_is_enough_for_trades() {
     let all = [follower(1), follower(2), leader()];
     let [works, gone] = [frontend("a:1", None), frontend("b:1", Some("refused"))];
     let found = assess(&all, None, &[works, gone.clone()]);
-    assert_eq!(found.sentence, "Degraded: replica 3 leads term 7; can lose 1 more replica; frontend b:1: refused");
+    assert_eq!(found.summary, "Degraded: replica 3 leads term 7; can lose 1 more replica; frontend b:1: refused");
     let found = assess(&all, None, &[gone]);
     assert_eq!(found.state, ClusterState::Unavailable);
-    assert_eq!(found.sentence, "Unavailable: replica 3 leads, but no frontend accepts trades; frontend b:1: refused");
+    assert_eq!(found.summary, "Unavailable: replica 3 leads, but no frontend accepts trades; frontend b:1: refused");
     assert_eq!(found.blocker, Some(Blocker::Frontend));
 }
 
 #[test]
 fn the_cluster_accepts_trades_without_a_catalog() {
     let all = [follower(1), follower(2), leader()];
-    let waits = FrontendReport { takes_trades: true, ..frontend("a:1", Some("the catalog gives no lease")) };
+    let waits = FrontendReport { accepts_trades: true, ..frontend("a:1", Some("the catalog gives no lease")) };
     let found = assess(&all, Some("refused"), &[waits]);
     assert_eq!((found.state, found.blocker), (ClusterState::Degraded, None));
-    assert!(
-        found.sentence.ends_with("catalog: refused, frontend a:1: the catalog gives no lease"),
-        "{}",
-        found.sentence
-    );
+    assert!(found.summary.ends_with("catalog: refused, frontend a:1: the catalog gives no lease"), "{}", found.summary);
 }
 
 #[test]
@@ -194,7 +187,7 @@ fn a_follower_that_is_catching_up_does_not_count_as_a_spare() {
     let found = with(1_031);
     assert_eq!(found.state, ClusterState::Degraded);
     let expected = "cannot lose another replica; replica 1 is catching up (7897 log entries behind)";
-    assert!(found.sentence.ends_with(expected), "{}", found.sentence);
+    assert!(found.summary.ends_with(expected), "{}", found.summary);
     assert_eq!(with(8_928 - LAG_ENTRIES_MAX).state, ClusterState::Healthy);
 }
 
@@ -210,7 +203,7 @@ fn a_replica_with_a_problem_is_not_a_spare_whoever_reports_it() {
         let all = [follower(1), follower(2), leader()];
         let all = all.map(|report| if report.id == observer { blaming(report, &[id]) } else { report });
         let expected = format!("Degraded: replica 3 leads term 7; cannot lose another replica; {observer} blames {id}");
-        assert_eq!(assess(&all, None, &ready()).sentence, expected);
+        assert_eq!(assess(&all, None, &ready()).summary, expected);
     }
     let mut stuck = follower(1);
     stuck.health.as_mut().unwrap().ready = false;
@@ -220,13 +213,13 @@ fn a_replica_with_a_problem_is_not_a_spare_whoever_reports_it() {
 #[test]
 fn a_replica_that_is_cut_off_does_not_discredit_the_others() {
     let five = [blaming(follower(1), &[2, 3, 4, 5]), follower(2), blaming(leader(), &[1]), follower(4), follower(5)];
-    assert!(assess(&five, None, &ready()).sentence.ends_with("can lose 1 more replica; 3 blames 1"));
+    assert!(assess(&five, None, &ready()).summary.ends_with("can lose 1 more replica; 3 blames 1"));
 }
 
 #[test]
 fn an_unavailable_cluster_shows_what_its_replicas_know() {
     let found = assess(&[blaming(follower(1), &[2]), follower(2), follower(3)], None, &ready());
-    assert!(found.state == ClusterState::Unavailable && found.sentence.contains("1 blames 2"), "{}", found.sentence);
+    assert!(found.state == ClusterState::Unavailable && found.summary.contains("1 blames 2"), "{}", found.summary);
 }
 
 #[test]
@@ -236,7 +229,7 @@ fn a_leader_whose_entries_no_quorum_stores_is_unavailable_and_each_cause_is_name
     let found = assess(&[blaming(follower(1), &[2]), down(2, "refused"), stalled], None, &ready());
     let expected =
         "Unavailable: replica 3 leads term 7, but no quorum stores new trades; replica 2 is down (refused), 3 blames 1";
-    assert_eq!((found.sentence.as_str(), found.blocker), (expected, Some(Blocker::Stalled)));
+    assert_eq!((found.summary.as_str(), found.blocker), (expected, Some(Blocker::Stalled)));
 }
 
 #[test]
@@ -250,7 +243,7 @@ fn replicas_with_empty_data_directories_have_no_cluster() {
     let joining = [1, 2, 3].map(|id| replica(id, Role::Joining, None));
     let found = assess(&joining, None, &ready());
     let expected = "Unavailable: no cluster yet: the data directories of all replicas are empty";
-    assert_eq!((found.sentence.as_str(), found.blocker), (expected, Some(Blocker::NotBootstrapped)));
+    assert_eq!((found.summary.as_str(), found.blocker), (expected, Some(Blocker::NotBootstrapped)));
     let found = assess(&[joining[0].clone(), down(2, "refused"), down(3, "refused")], None, &ready());
     assert_eq!(found.blocker, Some(Blocker::Quorum), "the replicas that are down may have a cluster");
 }
@@ -261,9 +254,7 @@ fn the_status_names_what_only_the_leader_knows_about_the_catalog() {
     let problem = Some("a second catalog is running".into());
     leader.health.as_mut().unwrap().catalog =
         Some(crate::api::leases::HolderStatus { round_trip_micros: Some(1), problem });
-    assert!(
-        assess(&[follower(1), follower(2), leader], Some("no lease"), &ready()).sentence.contains("second catalog")
-    );
+    assert!(assess(&[follower(1), follower(2), leader], Some("no lease"), &ready()).summary.contains("second catalog"));
 }
 
 #[test]
@@ -288,9 +279,9 @@ fn a_slow_disk_is_named_with_and_without_a_leader() {
     slow.health.as_mut().unwrap().sync_ms = 400;
     let remark = "replica 1's disk is slow (400 ms per fsync)";
     let found = assess(&[slow.clone(), follower(2), leader()], None, &ready());
-    assert!(found.state == ClusterState::Healthy && found.sentence.contains(remark), "{}", found.sentence);
+    assert!(found.state == ClusterState::Healthy && found.summary.contains(remark), "{}", found.summary);
     let found = assess(&[slow, follower(2), down(3, "connection refused")], None, &ready());
-    assert!(found.sentence.contains(remark), "{}", found.sentence);
+    assert!(found.summary.contains(remark), "{}", found.summary);
 }
 
 #[test]

@@ -8,7 +8,7 @@ use super::{
 };
 
 /// Returns one line with the state, the verdict and the findings.
-pub(super) fn sentence(diagnosis: &Diagnosis<'_>) -> String {
+pub(super) fn summary(diagnosis: &Diagnosis<'_>) -> String {
     let findings: Vec<String> = diagnosis.findings.iter().map(ToString::to_string).collect();
     let mut parts = Vec::from_iter(headline(diagnosis.verdict));
     if !findings.is_empty() {

@@ -144,7 +144,7 @@ impl Tour<'_> {
             0 => format!("{failed} failed"),
             _ => format!("{failed} failed; the outcome of {unknown} is unknown"),
         };
-        let reason = load.complaints.first().map(|failure| format!(" ({failure})")).unwrap_or_default();
+        let reason = load.problems.first().map(|failure| format!(" ({failure})")).unwrap_or_default();
         self.guarantee(
             "trades do not fail when the leader crashes",
             load.complaint().is_none(),
@@ -247,7 +247,7 @@ impl Tour<'_> {
             records.append(record, None).context("cannot save the orders")?;
         }
         let arguments = ["check", "--records", &path.to_string_lossy()];
-        let checked = self.run_unseen(&arguments).await;
+        let checked = self.run_silently(&arguments).await;
         let _ = std::fs::remove_file(&path);
         let Finished { code, output } = checked?;
         let passed = code == 0;

@@ -229,7 +229,7 @@ impl Tour<'_> {
         if self.guard.is_some() || self.console.pauses {
             let killed = self.kill_the_leader().await?;
             self.restart_the_replica(killed).await?;
-            self.cut_the_network().await?;
+            self.partition_network().await?;
             self.lose_the_majority().await?;
         } else {
             self.console.text("== 3 to 6 of 7: skipped").await?;
@@ -265,13 +265,13 @@ impl Tour<'_> {
     /// Runs `bazaar` with these arguments, and prints the command line and the output. Returns the exit code.
     async fn bazaar(&self, arguments: &[&str]) -> Result<i32> {
         self.console.command(&self.command_line(arguments)).await?;
-        let Finished { code, output } = self.run_unseen(arguments).await?;
+        let Finished { code, output } = self.run_silently(arguments).await?;
         self.console.output(&output).await?;
         Ok(code)
     }
 
     /// Runs `bazaar` with these arguments as a child process, and prints nothing.
-    async fn run_unseen(&self, arguments: &[&str]) -> Result<Finished> {
+    async fn run_silently(&self, arguments: &[&str]) -> Result<Finished> {
         let program = std::env::current_exe().context("cannot find the path of this binary")?;
         let output = Command::new(program)
             .args(["--url", self.context.frontend.url(), "--output", "table", "--color", "never", "--config"])

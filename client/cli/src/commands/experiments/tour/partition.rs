@@ -16,7 +16,7 @@ const ATTEMPTS_MAX: usize = 3;
 impl Tour<'_> {
     /// Cuts the leader off from the other replicas, and sends a trade before the leader notices. If the trade does not
     /// reach the log of that leader, reconnects the leader and tries again.
-    pub(super) async fn cut_the_network(&mut self) -> Result<()> {
+    pub(super) async fn partition_network(&mut self) -> Result<()> {
         let Some(guard) = self.guard else {
             self.console.text(&format!("== {TITLE}")).await?;
             return self.console.text("Skipped: only the replicas of 'bazaar cluster' can be isolated.").await;
@@ -31,7 +31,7 @@ impl Tour<'_> {
             let key = key_after(log_end);
             let trade = buy_arguments(&self.stock, QUANTITY, &key);
             let cut = guard.inject(id, Verb::Isolate).await?;
-            let Finished { code, output } = self.run_unseen(&trade).await?;
+            let Finished { code, output } = self.run_silently(&trade).await?;
             self.show_fault(Verb::Isolate, id, &cut).await?;
             ensure!(code == 0, "'{}' failed: {output}", self.command_line(&trade));
             self.show_failover(self.leader().await?.term, Some(cut.at)).await?;

@@ -42,7 +42,7 @@ impl Tour<'_> {
             }
             self.console.command(&self.command_line(&trade)).await
         };
-        let (Finished { code, output }, ()) = tokio::try_join!(self.run_unseen(&trade), show_commands)?;
+        let (Finished { code, output }, ()) = tokio::try_join!(self.run_silently(&trade), show_commands)?;
         self.console.output(&output).await?;
         self.guarantee(
             "no trade is acknowledged without a majority",
@@ -79,7 +79,7 @@ impl Tour<'_> {
         if let Some(entry) = entry {
             self.show_log(leader, entry.index, 1).await?;
         }
-        let retry = self.run_unseen(&trade).await?;
+        let retry = self.run_silently(&trade).await?;
         let number = order.number;
         let retried = self.order_of(&key).await?.number;
         self.guarantee(

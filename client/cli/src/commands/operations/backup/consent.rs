@@ -25,7 +25,7 @@ use futures::future::join_all;
 use crate::{
     api::admin::{Replica, stocks_at},
     context::Context,
-    local_cluster::{local_credentials, programs::run_job},
+    local_cluster::{binaries::run_job, local_credentials},
     location::implied_data,
     output::{
         counted,

@@ -167,7 +167,7 @@ async fn save(
     let file = path.join(series::name_at(OffsetDateTime::now_utc()));
     let draft = DraftFile::begin_as(&file, path.join(series::PARTIAL))?;
     let directory = path.to_owned();
-    let verified = take(context, replica, |input| draft.fill(series::WhileRoom::new(input, directory))).await?;
+    let verified = take(context, replica, |input| draft.fill(series::FreeSpaceGuard::new(input, directory))).await?;
     // Old backups are deleted only after the new one is complete, so a failed backup never costs a good one.
     let replicas = Replica::all(&context.cluster()?, context.frontend.caller());
     let source = replicas.iter().find(|replica| replica.id == verified.manifest.replica);

@@ -11,7 +11,7 @@ use super::consent::{Consent, NewCluster};
 use crate::{
     commands::operations::backup::restore::{created, next_steps},
     context::Context,
-    local_cluster::programs::run_job,
+    local_cluster::binaries::run_job,
     location::{implied_data, resolved},
     output::{Report, or_dash, table, table_text, verdict_cell},
 };

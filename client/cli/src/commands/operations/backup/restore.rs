@@ -10,7 +10,7 @@ use serde::Serialize;
 use super::consent::{Consent, NewCluster};
 use crate::{
     context::Context,
-    local_cluster::{hint_at_running_cluster, local_credentials, programs::run_job},
+    local_cluster::{binaries::run_job, hint_at_running_cluster, local_credentials},
     output::{Report, counted, hint},
 };
 

@@ -32,7 +32,7 @@ pub(super) fn name_at(utc: OffsetDateTime) -> String {
 ///
 /// Backups with `--keep` usually run unattended, often on the disk of a replica. If they filled that disk, the replica
 /// would have to stop taking trades.
-pub(super) struct WhileRoom<R> {
+pub(super) struct FreeSpaceGuard<R> {
     input: R,
     directory: PathBuf,
     /// The bytes read so far. They serve as an estimate of the replica's data, which is at least as large as its
@@ -40,13 +40,13 @@ pub(super) struct WhileRoom<R> {
     bytes: u64,
 }
 
-impl<R> WhileRoom<R> {
+impl<R> FreeSpaceGuard<R> {
     pub(super) fn new(input: R, directory: PathBuf) -> Self {
         Self { input, directory, bytes: 0 }
     }
 }
 
-impl<R: Read> Read for WhileRoom<R> {
+impl<R: Read> Read for FreeSpaceGuard<R> {
     /// Reads the next bytes of the download. Fails if the disk no longer has the free space that a replica needs.
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if !has_room_for_replica(&self.directory, self.bytes) {

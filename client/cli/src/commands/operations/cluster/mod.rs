@@ -24,7 +24,7 @@ use crate::{
     api::{
         admin::Replica,
         catch_up,
-        election::{self, Aftermath},
+        election::{self, FaultOutcome},
     },
     commands::operations::{status, status::StatusReport},
     context::Context,
@@ -188,7 +188,7 @@ pub async fn run(context: &Context, args: ClusterArgs) -> Result<()> {
 
 /// The report of a command that acted on one process.
 #[derive(Debug, Serialize)]
-struct Acted {
+struct ActionReport {
     done: String,
     /// The steps of the election or the catch-up that the command caused.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -198,7 +198,7 @@ struct Acted {
     problem: Option<String>,
 }
 
-impl Report for Acted {
+impl Report for ActionReport {
     fn to_text(&self, _colour: bool) -> String {
         let steps = Some(election::text(&self.steps)).filter(|steps| !steps.is_empty());
         [Some(self.done.clone()), steps, self.problem.clone()].into_iter().flatten().collect::<Vec<_>>().join("\n")
@@ -220,16 +220,16 @@ async fn act(cluster: &LocalCluster, verb: Verb, target: Target) -> Result<()> {
     let mut report = report_catch_ups(cluster, &outcome).await;
     if let Some(observer) = observer {
         match printer.wait_for("an election", observer.aftermath(name, outcome.at)).await {
-            Ok(Aftermath::SameLeader) | Err(_) => {}
-            Ok(Aftermath::Failover(failover)) => report.steps = election::lines(&failover.steps, outcome.at),
-            Ok(Aftermath::NoMajority { left, voters }) => {
+            Ok(FaultOutcome::SameLeader) | Err(_) => {}
+            Ok(FaultOutcome::Failover(failover)) => report.steps = election::lines(&failover.steps, outcome.at),
+            Ok(FaultOutcome::NoMajority { left, voters }) => {
                 let needed = voters / 2 + 1;
                 report.problem = Some(format!(
                     "no majority is left: {left} of {voters} replicas, but {needed} are needed to elect or commit\n\
                      no candidate will appear: a replica first asks whether it could win (pre-vote)"
                 ));
             }
-            Ok(Aftermath::NoLeader) => {
+            Ok(FaultOutcome::NoLeader) => {
                 report.problem = Some(format!("no leader was elected; see: {}", hint::command("cluster status")));
             }
         }
@@ -246,7 +246,7 @@ async fn act(cluster: &LocalCluster, verb: Verb, target: Target) -> Result<()> {
 
 /// Waits for the replicas that a command has brought back, and returns the command's report with their catch-ups. The
 /// command has succeeded even if they cannot catch up, or cannot be asked because the configuration is invalid.
-async fn report_catch_ups(cluster: &LocalCluster, outcome: &Outcome) -> Acted {
+async fn report_catch_ups(cluster: &LocalCluster, outcome: &Outcome) -> ActionReport {
     let mut problems = Vec::new();
     let mut steps = Vec::new();
     for &id in &outcome.returned {
@@ -264,7 +264,7 @@ async fn report_catch_ups(cluster: &LocalCluster, outcome: &Outcome) -> Acted {
     }
     steps.sort_by_key(|step| step.at as u64);
     let problem = (!problems.is_empty()).then(|| problems.join("\n"));
-    Acted { done: outcome.message.clone(), steps: election::lines(&steps, outcome.at), problem }
+    ActionReport { done: outcome.message.clone(), steps: election::lines(&steps, outcome.at), problem }
 }
 
 /// Runs `work`. Meanwhile it shows how far `replica` has caught up, unless the output is JSON.

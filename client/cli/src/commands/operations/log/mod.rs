@@ -32,7 +32,7 @@ use tokio::time::timeout;
 use crate::{
     api::admin::{Replica, configured, must_be_permitted},
     context::Context,
-    local_cluster::programs::run_job,
+    local_cluster::binaries::run_job,
     output::{
         Report,
         exit::{CliError, Exit},

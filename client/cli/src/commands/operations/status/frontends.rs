@@ -40,7 +40,7 @@ pub(super) fn rows(
     let mut rows = Vec::new();
     let address_of = |url: &str| url.split_once("://").map_or(url, |(_, address)| address).to_owned();
     let is_asked = |report: &FrontendReport| asked.iter().any(|(url, _)| address_of(url) == report.address);
-    let others_work = known.iter().any(|report| report.takes_trades && !is_asked(report));
+    let others_work = known.iter().any(|report| report.accepts_trades && !is_asked(report));
     for (index, (url, response)) in asked.into_iter().enumerate() {
         let address = address_of(&url);
         let outage = response.as_ref().err().and_then(outage);
@@ -56,12 +56,12 @@ pub(super) fn rows(
         // The frontend's own response is newer than what others know of that frontend, so the response takes
         // precedence.
         match &response {
-            Ok(()) => report.takes_trades = true,
+            Ok(()) => report.accepts_trades = true,
             Err(failure) => {
                 report.problem = Some(reason(failure));
                 if outage != Some(Outage::NotPermitted) {
                     // A frontend that is missing only the catalog is not ready, but still takes trades.
-                    report.takes_trades = failure.kind() == Some(ErrorKind::CatalogUnavailable);
+                    report.accepts_trades = failure.kind() == Some(ErrorKind::CatalogUnavailable);
                 }
             }
         }
@@ -87,7 +87,7 @@ mod tests {
         let shown = |first, response, known: &[&str]| {
             let known = known.iter().map(|address| FrontendReport::new(address, None)).collect();
             let rows = rows(&Caller::new(), first, vec![("http://own:1".into(), response)], known);
-            rows.iter().map(|row| format!("{} {}", row.report.address, row.report.takes_trades)).collect::<Vec<_>>()
+            rows.iter().map(|row| format!("{} {}", row.report.address, row.report.accepts_trades)).collect::<Vec<_>>()
         };
         assert_eq!(shown(Guessed, Err(Failure::Refused(String::new())), &["a:1"]), ["a:1 true"]);
         assert_eq!(shown(Expected, Ok(()), &["a:1"]), ["a:1 true"]);

@@ -134,7 +134,7 @@ pub struct StatusReport {
     pub frontends: Vec<FrontendRow>,
     pub state: ClusterState,
     /// The state with its reasons.
-    pub sentence: String,
+    pub summary: String,
     /// The processes that do not respond, as `bazaar cluster` names them.
     pub silent: Vec<Name>,
     /// What the operator should do.
@@ -222,7 +222,7 @@ impl Report for StatusReport {
         let problem = self.catalog.as_ref().or(self.catalog_link.as_ref().and_then(|link| link.problem.as_ref()));
         let catalog = self.process_cells(Name::Catalog, &self.catalog_address, problem, self.catalog.is_none());
         let frontends = self.frontends.iter().map(|FrontendRow { name, report, .. }| {
-            self.process_cells(*name, &report.address, report.problem.as_ref(), report.takes_trades)
+            self.process_cells(*name, &report.address, report.problem.as_ref(), report.accepts_trades)
         });
         let mut processes = table(&header, colour);
         for mut cells in self.replicas.iter().map(replica_cells).chain([catalog]).chain(frontends) {
@@ -230,7 +230,7 @@ impl Report for StatusReport {
             processes.add_row(cells);
         }
         let width = if self.wide { usize::MAX } else { WIDTH };
-        let mut lines = vec![wrapped(&self.sentence, width)];
+        let mut lines = vec![wrapped(&self.summary, width)];
         let faults = self.replicas.iter().filter_map(|row| row.problem.as_ref());
         lines.extend(faults.map(|fault| wrapped(&fault.to_string(), width)));
         let has_unapplied = |health: &Health| health.last_log_index > health.applied;
@@ -312,7 +312,7 @@ pub(crate) async fn collect(
     let survey = Survey::take(context, config, first, more_frontends).await;
     let catalog = survey.catalog.as_ref().map(outage::reason);
     let frontends: Vec<_> = survey.frontends.iter().map(|row| row.report.clone()).collect();
-    let ClusterHealth { state, sentence, blocker, leader_last } =
+    let ClusterHealth { state, summary, blocker, leader_last } =
         assess(&survey.reports, catalog.as_deref(), &frontends);
     let outages = diagnosis::outages(&survey);
     let mut next_steps = diagnosis::next_steps(blocker, &outages);
@@ -339,7 +339,7 @@ pub(crate) async fn collect(
         catalog_link: leader.and_then(|health| health.catalog.clone()),
         frontends: survey.frontends,
         state,
-        sentence,
+        summary,
         silent: diagnosis::processes_with(&outages, &[Outage::Stopped, Outage::Silent]),
         denied: diagnosis::processes_with(&outages, &[Outage::NotPermitted]),
         next_steps,
@@ -406,7 +406,7 @@ mod tests {
             leader: None,
             frontends: Vec::new(),
             state: ClusterState::Degraded,
-            sentence: "Degraded: replica 1 leads term 5; cannot lose another replica; replica 2 is down (refused), \
+            summary: "Degraded: replica 1 leads term 5; cannot lose another replica; replica 2 is down (refused), \
                        catalog: refused"
                 .into(),
             denied: Vec::new(),
@@ -428,7 +428,7 @@ mod tests {
         status.wide = true;
         let text = status.to_text(false);
         assert!(
-            text.contains("COMMITTED") && text.contains("abababababab") && text.contains(&status.sentence),
+            text.contains("COMMITTED") && text.contains("abababababab") && text.contains(&status.summary),
             "{text}"
         );
     }
