@@ -67,6 +67,8 @@ pub struct LoadReport {
     pub interrupted: bool,
     /// How long the load ran, including the final order verification.
     pub elapsed_s: f64,
+    /// The time from the start of the load to the end of its last lookup or trade. Throughput is measured over this.
+    pub trading_s: f64,
     pub lookup: RequestStats,
     pub trade: RequestStats,
     pub order_read: RequestStats,
@@ -131,6 +133,9 @@ impl LoadReport {
         let stats = self.stats_mut(request);
         stats.record(sent.elapsed);
         stats.retries += sent.retries;
+        if request != Request::OrderRead {
+            self.trading_s = self.trading_s.max(ended.as_secs_f64());
+        }
         let step = ended.as_millis() / TIMELINE_STEP.as_millis();
         let slowest_ms = self.timelines.entry(request).or_default().entry(step).or_default();
         *slowest_ms = slowest_ms.max(sent.elapsed.as_secs_f64() * 1_000.0);
@@ -203,12 +208,11 @@ impl Report for LoadReport {
         });
         let mut text = results_table(rows, colour);
         let CacheCounts { hit, miss, bypass } = self.cache;
-        let rate = per_second(self.lookup.count + self.trade.count, self.elapsed_s);
+        let throughput = per_second(self.lookup.count + self.trade.count, self.trading_s);
+        let planned = self.requests.map(|planned| format!(" of {planned}")).unwrap_or_default();
         text += &format!(
-            "\n\n{} of {} lookups in {:.1} s; {rate:.0} lookups and trades per second",
-            self.iterations,
-            self.requests.unwrap_or(self.iterations),
-            self.elapsed_s
+            "\n\n{}{planned} lookups in {:.1} s; {throughput:.0} lookups and trades per second",
+            self.iterations, self.trading_s
         );
         if self.interrupted {
             text += ", interrupted";
@@ -263,6 +267,17 @@ mod tests {
         for change in changes {
             assert!(report(change).complaint().is_some());
         }
+    }
+
+    #[test]
+    fn throughput_excludes_the_time_spent_verifying_orders() {
+        let mut report = report(|report| report.elapsed_s = 5.0);
+        let sent = Attempted { result: Ok(()), retries: 0, elapsed: Duration::from_millis(1) };
+        for (request, ended_ms) in [(Request::Lookup, 100), (Request::Trade, 200), (Request::OrderRead, 5_000)] {
+            report.add(request, &sent, Duration::from_millis(ended_ms));
+        }
+        let text = report.to_text(false);
+        assert!(text.contains("in 0.2 s; 10 lookups and trades per second"), "{text}");
     }
 
     #[test]
