@@ -12,7 +12,7 @@ use tokio::io::AsyncReadExt;
 
 use crate::{
     fake::Fake,
-    support::{bazaar, closed_port, cluster_of_one, command, ended, in_time, text},
+    support::{bazaar, closed_port, cluster_of_one, command, ended, in_time, text, write_config},
 };
 
 /// Runs a workload, asserts its exit code and returns its report.
@@ -66,6 +66,23 @@ async fn a_trade_fails_when_its_retries_are_used_up() {
     fake.state().refused_trades = u32::MAX;
     let report = workload(&fake, "--requests 1 --prob 1 --retry-s 0", 1).await;
     assert_eq!([&report["trade"]["failed"], &report["accepted"]], [1, 0]);
+}
+
+#[tokio::test]
+async fn check_waits_for_an_election_only_if_a_majority_is_reachable() {
+    let fake = Fake::start().await;
+    let directory = tempfile::tempdir().unwrap();
+    let config = cluster_of_one(&fake, directory.path()).await;
+    fake.state().failed_lists = 2;
+    let output = bazaar(&fake, &["check", "--config", &config]).await;
+    assert!(output.status.success(), "{output:?}");
+
+    let ports = [closed_port().await, closed_port().await, closed_port().await, closed_port().await];
+    let config = write_config(directory.path(), ports.each_ref().map(|(_, address)| *address));
+    fake.state().failed_lists = u32::MAX;
+    let output = bazaar(&fake, &["check", "--config", &config]).await;
+    ended(&output, 1, "some checks failed");
+    assert_eq!(u32::MAX - fake.state().failed_lists, 1, "the read was retried");
 }
 
 #[tokio::test]

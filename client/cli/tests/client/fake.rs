@@ -45,6 +45,8 @@ pub(crate) struct FakeState {
     pub(crate) filtered: std::ops::Range<u64>,
     /// The order with this number is reported as not found.
     pub(crate) lost: Option<u64>,
+    /// This many requests for a list of orders get 502 from a proxy.
+    pub(crate) failed_lists: u32,
     /// This many trades get 503 and are not applied.
     pub(crate) refused_trades: u32,
     /// This many trades are applied but get 504.
@@ -380,8 +382,12 @@ async fn order_by_key(State(state): Shared, Path(key): Path<String>) -> Response
     }
 }
 
-async fn orders(State(state): Shared, query: Parameters) -> Json<Value> {
-    let state = state.lock();
+async fn orders(State(state): Shared, query: Parameters) -> Result<Json<Value>, StatusCode> {
+    let mut state = state.lock();
+    if state.failed_lists > 0 {
+        state.failed_lists -= 1;
+        return Err(StatusCode::BAD_GATEWAY);
+    }
     let numbers = number(&query, "after").unwrap_or(0) + 1..number(&query, "before").unwrap_or(u64::MAX);
     let is_wanted = |order: &&OrderView| {
         numbers.contains(&order.number) && query.get("name").is_none_or(|name| order.name.as_str() == name.as_str())
@@ -393,7 +399,7 @@ async fn orders(State(state): Shared, query: Parameters) -> Json<Value> {
     }
     let (page, next) = state.page(&query, "number", rest.into_iter().map(|order| json!(order)));
     let field = if is_descending { "next_before" } else { "next_after" };
-    Json(json!({"data": page, field: next}))
+    Ok(Json(json!({"data": page, field: next})))
 }
 
 async fn health(State(state): Shared) -> Json<Value> {

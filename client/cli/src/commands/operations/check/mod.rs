@@ -44,6 +44,7 @@ use crate::{
     load::record::{Records, parse_records},
     output::{
         exit::{CliError, Exit, Failure},
+        hint,
         verdicts::{CheckReport, Row},
     },
 };
@@ -161,9 +162,16 @@ async fn check(
     let inventories = read_inventories(&reachable).await;
     let mut audit = OrderAudit::new(records);
     let mut rebuilt = Rebuilt::new(&inventories);
-    if let Err(failure) = read_feed(frontend, &mut audit, &mut rebuilt).await {
-        let details =
-            format!("cannot read the orders after {} from {}: {failure}", audit.last_number(), frontend.url());
+    // Retries bridge an election, which cannot succeed while most replicas are down. One attempt is still worthwhile:
+    // the frontend may reach replicas that this machine cannot.
+    let leader_timeout = if 2 * reachable.len() > all.len() { PAGE_RETRY_BUDGET } else { Duration::ZERO };
+    if let Err(failure) = read_feed(frontend, leader_timeout, &mut audit, &mut rebuilt).await {
+        let details = format!(
+            "cannot read the orders after {} from {}: {failure}; see {}",
+            audit.last_number(),
+            frontend.url(),
+            hint::quoted("status")
+        );
         rows.push(Row::fail("orders can be read", details));
         return rows;
     }
@@ -198,8 +206,14 @@ async fn agreement_row(frontend: &Frontend, catalog: &Address, reachable: &[Repl
 
 /// Passes all events to `rebuilt`, and their orders to `audit`. Stops once it has seen what existed at the start,
 /// because clients may add events faster than this can read them.
-async fn read_feed(frontend: &Frontend, audit: &mut OrderAudit, rebuilt: &mut Rebuilt<'_>) -> Result<(), Failure> {
-    let newest = retrying(PAGE_RETRY_BUDGET, || frontend.newest_order()).await.result?;
+/// Retries the first request for up to `leader_timeout`.
+async fn read_feed(
+    frontend: &Frontend,
+    leader_timeout: Duration,
+    audit: &mut OrderAudit,
+    rebuilt: &mut Rebuilt<'_>,
+) -> Result<(), Failure> {
+    let newest = retrying(leader_timeout, || frontend.newest_order()).await.result?;
     let mut pages = frontend.retry_for(PAGE_RETRY_BUDGET).list_events(&EventFilter::default());
     while (pages.cursor().unwrap_or(0) < rebuilt.needed() || audit.last_number() < newest)
         && let Some(page) = pages.next_page(PAGE_ORDERS_MAX).await?
