@@ -16,7 +16,7 @@ metric_table! {
         APPLIED_ITEMS: counter_named "bazaar_catalog_applied_items_total" "Stored stock changes; all trades of one stock in a batch count as one.";
         PUBLISH_GAPS: counter_named "bazaar_catalog_publish_gaps_total"
             "Batches rejected because entries before them were missing.";
-        PUBLISHES_UNDER_WAY: gauge_named "bazaar_catalog_publishes_in_flight"
+        PUBLISHES_IN_FLIGHT: gauge_named "bazaar_catalog_publishes_in_flight"
             "Pending publish requests, including the one in progress.";
         REFUSED_LEASES: counter_named "bazaar_catalog_refused_leases_total"
             "Lease requests that were refused because the frontend has delayed trades.";

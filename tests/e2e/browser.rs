@@ -142,9 +142,9 @@ impl Browser {
     }
 
     async fn command(&self, path: &str, body: Value) -> Result<Value> {
-        let answer = self.http.post(format!("{}/{path}", self.session)).json(&body).send().await?;
-        let status = answer.status();
-        let mut body = answer.json::<Value>().await?;
+        let response = self.http.post(format!("{}/{path}", self.session)).json(&body).send().await?;
+        let status = response.status();
+        let mut body = response.json::<Value>().await?;
         ensure!(status.is_success(), "{path}: {status} {body}");
         Ok(body["value"].take())
     }

@@ -64,15 +64,15 @@ async fn a_backup_taken_under_load_restores_orders_keys_and_digests() -> Result<
     ensure!(new.trade(OLD_KEY, "S1", "buy", 3).await? == before, "a key from before the backup got another answer");
     let (_, health) = new.get(&format!("{}/health", new.url_of(Name::Replica(1)))).await?;
     ensure!(health["data"]["orders"] == orders, "a key from before the backup traded again: {health}");
-    let (status, answer) = new.trade("after", "S1", "sell", 1).await?;
-    ensure!(status == 200 && answer["data"]["transaction_number"] == orders + 1, "{status} {answer}");
+    let (status, response) = new.trade("after", "S1", "sell", 1).await?;
+    ensure!(status == 200 && response["data"]["transaction_number"] == orders + 1, "{status} {response}");
     new.check(None).await?;
 
     // The new cluster survives a failover too.
     let leader = new.leader().await?;
     new.kill(Name::Replica(leader));
-    let (status, answer) = new.trade("after the leader's death", "S2", "sell", 1).await?;
-    ensure!(status == 200 && answer["data"]["transaction_number"] == orders + 2, "{status} {answer}");
+    let (status, response) = new.trade("after the leader's death", "S2", "sell", 1).await?;
+    ensure!(status == 200 && response["data"]["transaction_number"] == orders + 2, "{status} {response}");
     new.restart(Name::Replica(leader)).await?;
     new.check(None).await?;
     Ok(())

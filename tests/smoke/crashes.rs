@@ -32,8 +32,8 @@ async fn a_key_sent_a_hundred_times_across_a_failover_trades_once() -> Result<()
     let after = try_join_all((0..50).map(|_| cluster.trade("one-key", "S1", "sell", 3))).await?;
     let first = &before[0];
     ensure!(first.0 == 200, "{first:?}");
-    for answer in before.iter().chain(&after) {
-        ensure!(answer == first, "one key got two answers: {answer:?} and {first:?}");
+    for response in before.iter().chain(&after) {
+        ensure!(response == first, "one key got two answers: {response:?} and {first:?}");
     }
     let stock = cluster.stock("S1").await?;
     ensure!(stock["quantity"] == LISTED_QUANTITY + 3 && stock["version"] == 2, "{stock}");

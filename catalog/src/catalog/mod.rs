@@ -203,7 +203,7 @@ impl Catalog {
 
     /// Updates the gauges; called for each scrape.
     pub(crate) fn update_gauges(&self) {
-        metrics::PUBLISHES_UNDER_WAY.gauge().set((PUBLISHES_MAX - self.publishes.available_permits()) as f64);
+        metrics::PUBLISHES_IN_FLIGHT.gauge().set((PUBLISHES_MAX - self.publishes.available_permits()) as f64);
         metrics::SUSPENDED_FRONTENDS.gauge().set(self.frontends.lock().suspended() as f64);
         let mirror = self.read();
         metrics::APPLIED_INDEX.gauge().set(mirror.applied() as f64);

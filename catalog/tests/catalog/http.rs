@@ -20,7 +20,7 @@ use bazaar_shop::{StockName, order::Decision};
 use bazaar_test_support::certificates;
 use serde_json::{Value, json};
 
-use crate::support::{Cluster, LASTING_LEASE_MS, RunningCatalog, eventually};
+use crate::support::{Cluster, LONG_LEASE_MS, RunningCatalog, eventually};
 
 fn header<'a>(response: &'a reqwest::Response, name: &str) -> &'a str {
     response.headers().get(name).unwrap_or_else(|| panic!("no {name}")).to_str().unwrap()
@@ -115,7 +115,7 @@ async fn invalid_requests_get_an_error() {
 #[tokio::test]
 async fn a_trade_is_exposed_only_after_the_frontend_has_acknowledged() {
     // Lease expiry would also expose the trade. This lease survives any stall that the frontend's link survives.
-    let cluster = Cluster::with_leases(3_000, LASTING_LEASE_MS).await;
+    let cluster = Cluster::with_leases(3_000, LONG_LEASE_MS).await;
     let directory = tempfile::tempdir().unwrap();
     let catalog = cluster.catalog(directory.path()).await;
     catalog.until_listed().await;
@@ -168,17 +168,17 @@ async fn a_frontend_that_has_learned_its_address_is_listed_once() {
 }
 
 #[tokio::test]
-async fn without_a_lease_only_lookups_that_accept_stale_answers_succeed() {
+async fn without_a_lease_only_lookups_that_accept_stale_responses_succeed() {
     let cluster = Cluster::with_leases(800, 800).await;
     let directory = tempfile::tempdir().unwrap();
     let catalog = cluster.catalog(directory.path()).await;
     catalog.until_listed().await;
     cluster.leader.grants.store(false, Ordering::SeqCst);
-    let refused = || async { Some(catalog.get("/stocks/GameStart").await).filter(|answer| answer.status() == 503) };
-    let answer = eventually("the lease has expired", refused).await;
-    assert_eq!(header(&answer, "retry-after"), "1");
+    let refused = || async { Some(catalog.get("/stocks/GameStart").await).filter(|response| response.status() == 503) };
+    let response = eventually("the lease has expired", refused).await;
+    assert_eq!(header(&response, "retry-after"), "1");
     let no_lease = "the catalog has no lease from an order leader";
-    expect_error(answer, 503, "no_leader", no_lease).await;
+    expect_error(response, 503, "no_leader", no_lease).await;
     for path in ["/stocks", "/stocks?limit=1", "/stocks/nope", "/query?stock_name=GameStart", "/readyz"] {
         expect_error(catalog.get(path).await, 503, "no_leader", no_lease).await;
     }
@@ -191,7 +191,7 @@ async fn without_a_lease_only_lookups_that_accept_stale_answers_succeed() {
 
 #[tokio::test]
 async fn after_a_restart_the_copy_is_served_as_current_only_after_the_silence() {
-    let cluster = Cluster::with_leases(800, LASTING_LEASE_MS).await;
+    let cluster = Cluster::with_leases(800, LONG_LEASE_MS).await;
     let directory = tempfile::tempdir().unwrap();
     let catalog = cluster.catalog(directory.path()).await;
     catalog.until_listed().await;
@@ -290,8 +290,8 @@ async fn listing_changes_go_through_the_order_log() {
     ];
     for (cases, outcome) in [(&invalid[..], "not_applied"), (&maybe_retries, "unknown")] {
         for (request, reason) in cases {
-            let answer = catalog.post_json("/admin/stocks", request).await;
-            assert_eq!(expect_error(answer, 400, "invalid_request", reason).await["outcome"], outcome, "{request}");
+            let response = catalog.post_json("/admin/stocks", request).await;
+            assert_eq!(expect_error(response, 400, "invalid_request", reason).await["outcome"], outcome, "{request}");
         }
     }
     catalog.stop().await;
@@ -309,7 +309,7 @@ async fn a_refused_change_has_an_unknown_outcome_if_any_earlier_attempt_may_have
     let no_space = Ok(Submitted { log_index: 1, decisions: vec![Decision::NoSpace] });
     for (last, refusal) in [(no_space, ApiError::no_space()), (Err(ApiError::upgrading()), ApiError::upgrading())] {
         for (earlier, outcome) in [(vec![busy()], "not_applied"), (vec![lost(), busy()], "unknown")] {
-            cluster.leader.answers.lock().extend(earlier.into_iter().chain([last.clone()]));
+            cluster.leader.responses.lock().extend(earlier.into_iter().chain([last.clone()]));
             let response =
                 catalog.post_json("/admin/stocks", r#"{"name":"BoarCo","action":"restock","quantity":5}"#).await;
             let error = expect_error(response, refusal.code, refusal.kind.as_str(), &refusal.message).await;
@@ -381,16 +381,16 @@ async fn a_change_has_an_unknown_outcome_after_a_closed_link_a_failure_of_the_le
     };
     for (hangs_up, refusal) in [(true, ApiError::upgrading()), (false, ApiError::new(ErrorKind::Internal, "a bug"))] {
         leader.hangs_up.store(hangs_up, Ordering::SeqCst);
-        leader.answers.lock().push_back(Err(refusal.clone()));
+        leader.responses.lock().push_back(Err(refusal.clone()));
         let error = expect_error(restock().await, refusal.code, refusal.kind.as_str(), &refusal.message).await;
         assert_eq!(error["outcome"], "unknown", "{error}");
     }
 
     // More responses than the catalog can consume before its deadline.
     let lost = ApiError::new(ErrorKind::OutcomeUnknown, "lost").with_outcome(CommitStatus::Unknown);
-    leader.answers.lock().extend(vec![Err(lost); 1_000]);
+    leader.responses.lock().extend(vec![Err(lost); 1_000]);
     let stop = async {
-        eventually("the first attempt", || async { (leader.answers.lock().len() < 1_000).then_some(()) }).await;
+        eventually("the first attempt", || async { (leader.responses.lock().len() < 1_000).then_some(()) }).await;
         catalog.stop().await;
     };
     let (response, ()) = tokio::join!(restock(), stop);
@@ -436,7 +436,7 @@ async fn with_tls_only_frontends_get_a_link_and_only_operators_change_stocks() {
 #[tokio::test]
 async fn no_kind_of_lookup_returns_the_old_value_of_a_confirmed_announcement() {
     // A wait times out after one TTL. This TTL outlasts any stall that the link survives.
-    let cluster = Cluster::with_leases(3_000, LASTING_LEASE_MS).await;
+    let cluster = Cluster::with_leases(3_000, LONG_LEASE_MS).await;
     let directory = tempfile::tempdir().unwrap();
     let catalog = cluster.catalog(directory.path()).await;
     catalog.until_listed().await;

@@ -128,14 +128,14 @@ async fn a_message_with_one_name_too_many_closes_the_link_instead_of_being_cut()
     catalog.until_listed().await;
     // The name is short, so the link closes because of the name count, not the message size.
     let name: StockName = "BoarCo".parse().unwrap();
-    for (extra, is_answered) in [(0, true), (1, false)] {
+    for (extra, gets_response) in [(0, true), (1, false)] {
         for message in [
             FrontendToCatalog::Fetch(vec![Fetch { name, for_cache: false }; FETCHES_MAX + extra]),
             FrontendToCatalog::Acknowledge { prefetch: vec![name; PREFETCHES_MAX + extra] },
         ] {
             let mut link = catalog.connect().await;
             link.send(&message, None);
-            assert_eq!(receive(&mut link).await.is_some(), is_answered);
+            assert_eq!(receive(&mut link).await.is_some(), gets_response);
         }
     }
     catalog.stop().await;

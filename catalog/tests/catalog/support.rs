@@ -43,7 +43,7 @@ use tokio_util::sync::CancellationToken;
 /// A catalog is silent for one TTL after startup, so most tests use a short TTL.
 const TTL_MS: u64 = 150;
 /// A lease long enough to outlast any machine stall.
-pub(crate) const LASTING_LEASE_MS: u64 = 3_600_000;
+pub(crate) const LONG_LEASE_MS: u64 = 3_600_000;
 
 const STOCKS: &str = r#"
 [[stock]]
@@ -84,7 +84,7 @@ pub(crate) struct FakeLeader {
     /// The names in each request with listing changes.
     pub(crate) listed: Mutex<Vec<Vec<StockName>>>,
     /// Canned responses for the next requests with listing changes. Those requests are not executed.
-    pub(crate) answers: Mutex<VecDeque<Result<Submitted, ApiError>>>,
+    pub(crate) responses: Mutex<VecDeque<Result<Submitted, ApiError>>>,
     /// Closes the link instead of responding to the next request with listing changes.
     pub(crate) hangs_up: AtomicBool,
     /// The catalog's latest connection and the replies that arrive on it.
@@ -206,12 +206,12 @@ async fn connect_client(State(leader): State<Arc<FakeLeader>>, request: Request)
             match message {
                 ToReplica::Submit(..) if leader.hangs_up.swap(false, Ordering::SeqCst) => return,
                 ToReplica::Submit(operations, caller) => {
-                    let prepared = leader.answers.lock().pop_front();
-                    let answer = match prepared {
-                        Some(answer) => answer.map_err(Into::into),
+                    let prepared = leader.responses.lock().pop_front();
+                    let outcome = match prepared {
+                        Some(outcome) => outcome.map_err(Into::into),
                         None => Ok(take_listings(&leader, operations).await),
                     };
-                    link.reply(caller, &answer);
+                    link.reply(caller, &outcome);
                 }
                 _ => link.send(&leader.report(), None),
             }
@@ -303,7 +303,7 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     pub(crate) async fn start() -> Self {
-        Self::with_leases(TTL_MS, LASTING_LEASE_MS).await
+        Self::with_leases(TTL_MS, LONG_LEASE_MS).await
     }
 
     /// `ttl_ms` is the catalog's silence and the longest lease that it grants. The leader grants it `lease_ms`.
@@ -319,7 +319,7 @@ impl Cluster {
             committed: AtomicU64::new(0),
             confirmed: Mutex::default(),
             listed: Mutex::default(),
-            answers: Mutex::default(),
+            responses: Mutex::default(),
             hangs_up: AtomicBool::new(false),
             catalog: tokio::sync::Mutex::default(),
         });

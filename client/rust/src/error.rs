@@ -237,7 +237,7 @@ impl From<reqwest::Error> for Failure {
 mod tests {
     use super::*;
 
-    fn answered(kind: ErrorKind) -> Failure {
+    fn api_failure(kind: ErrorKind) -> Failure {
         Failure::Api(ApiError::new(kind, "for a test"))
     }
 
@@ -260,10 +260,10 @@ mod tests {
             (not_applied(serde_json::from_str(r#""later_kind""#).unwrap()), ["rejected", "rejected"]),
             (not_applied(ErrorKind::Upgrading), ["unknown", "unknown"]),
             (not_applied(ErrorKind::KeyReused), ["failed", "failed"]),
-            (answered(ErrorKind::Unauthenticated), ["failed", "unknown"]),
-            (answered(ErrorKind::InvalidRequest), ["failed", "unknown"]),
-            (answered(ErrorKind::NotFound), ["failed", "unknown"]),
-            (answered(ErrorKind::Overloaded), ["unknown", "unknown"]),
+            (api_failure(ErrorKind::Unauthenticated), ["failed", "unknown"]),
+            (api_failure(ErrorKind::InvalidRequest), ["failed", "unknown"]),
+            (api_failure(ErrorKind::NotFound), ["failed", "unknown"]),
+            (api_failure(ErrorKind::Overloaded), ["unknown", "unknown"]),
             (Failure::Refused(String::new()), ["unknown", "unknown"]),
         ] {
             assert_eq!([name(&last, false), name(&last, true)], expected, "{last:?}");
@@ -272,17 +272,17 @@ mod tests {
 
     #[test]
     fn a_trade_failed_only_if_it_certainly_did_not_happen() {
-        let answered = |kind, outcome| {
+        let api_failure = |kind, outcome| {
             let error = ApiError { outcome, ..ApiError::new(kind, "for a test") };
             Failure::Api(error).leaves_trade_unknown(Attempt::First)
         };
-        assert!(answered(ErrorKind::OutcomeUnknown, Some(CommitStatus::Unknown)));
+        assert!(api_failure(ErrorKind::OutcomeUnknown, Some(CommitStatus::Unknown)));
         for kind in [ErrorKind::NoLeader, ErrorKind::Internal] {
-            assert!(answered(kind, None) && !answered(kind, Some(CommitStatus::NotApplied)), "{kind:?}");
+            assert!(api_failure(kind, None) && !api_failure(kind, Some(CommitStatus::NotApplied)), "{kind:?}");
         }
-        assert!(!answered(ErrorKind::InsufficientQuantity, Some(CommitStatus::NotApplied)));
-        assert!(answered(ErrorKind::InsufficientQuantity, None));
-        assert!(answered(ErrorKind::BasketNotFound, Some(CommitStatus::Unknown)));
+        assert!(!api_failure(ErrorKind::InsufficientQuantity, Some(CommitStatus::NotApplied)));
+        assert!(api_failure(ErrorKind::InsufficientQuantity, None));
+        assert!(api_failure(ErrorKind::BasketNotFound, Some(CommitStatus::Unknown)));
         for status in [404, 502] {
             assert!(Failure::Foreign { status, text: "of a proxy".into() }.leaves_trade_unknown(Attempt::First));
         }

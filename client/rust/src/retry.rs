@@ -69,7 +69,7 @@ mod tests {
 
     const BUDGET: Duration = Duration::from_secs(60);
 
-    fn answered(kind: ErrorKind) -> Failure {
+    fn api_failure(kind: ErrorKind) -> Failure {
         Failure::Api(ApiError::new(kind, "for a test"))
     }
 
@@ -79,8 +79,8 @@ mod tests {
             Failure::Refused(String::new()),
             Failure::Timeout,
             Failure::Broken("reset".into()),
-            answered(ErrorKind::NoLeader),
-            answered(ErrorKind::OutcomeUnknown),
+            api_failure(ErrorKind::NoLeader),
+            api_failure(ErrorKind::OutcomeUnknown),
             Failure::Foreign { status: 503, text: String::new() },
             Failure::Foreign { status: 502, text: "Bad Gateway".into() },
         ] {
@@ -97,7 +97,7 @@ mod tests {
             ErrorKind::KeyReused,
             ErrorKind::Internal,
         ] {
-            assert_eq!(wait_after(&answered(kind), 1, Duration::ZERO, BUDGET), None, "{kind:?}");
+            assert_eq!(wait_after(&api_failure(kind), 1, Duration::ZERO, BUDGET), None, "{kind:?}");
         }
         let untrusted = Failure::Untrusted(rustls::CertificateError::UnknownIssuer.into());
         assert_eq!(wait_after(&untrusted, 1, Duration::ZERO, BUDGET), None);
@@ -105,7 +105,7 @@ mod tests {
 
     #[test]
     fn an_overloaded_server_chooses_the_wait() {
-        let wait = |kind| wait_after(&answered(kind), 1, Duration::ZERO, BUDGET);
+        let wait = |kind| wait_after(&api_failure(kind), 1, Duration::ZERO, BUDGET);
         assert_eq!(wait(ErrorKind::Overloaded), Some(Duration::from_secs(1)));
         assert_eq!(wait(ErrorKind::OutcomeUnknown), Some(WAIT_FIRST));
     }

@@ -45,7 +45,7 @@ struct Names {
 #[derive(Default)]
 struct CacheEntry {
     /// The result of the last successful lookup, or `None` if there was none yet.
-    answer: Option<Addresses>,
+    resolved: Option<Addresses>,
     /// The newest lookup, which may still be running.
     lookup: Option<Lookup>,
 }
@@ -70,7 +70,7 @@ impl Names {
                 entries.clear();
             }
             let entry = entries.entry(host.to_owned()).or_default();
-            if entry.take_answer().is_some_and(|ended| ended.elapsed() >= self.fresh_for) {
+            if entry.take_result().is_some_and(|ended| ended.elapsed() >= self.fresh_for) {
                 entry.lookup = None;
             }
             let lookup = entry.lookup.get_or_insert_with(|| {
@@ -79,7 +79,7 @@ impl Names {
                 let task = tokio::spawn(look_up(host.to_owned()).map(ended));
                 task.unwrap_or_else(move |panic| ended(Err(io::Error::other(panic)))).boxed().shared()
             });
-            (entry.answer.clone(), lookup.clone())
+            (entry.resolved.clone(), lookup.clone())
         };
         match previous {
             None => lookup.await.result.map_err(io::Error::other),
@@ -93,8 +93,8 @@ impl Names {
     /// Whether the cache has a result for `host`, however stale.
     fn is_known(&self, host: &str) -> bool {
         self.entries().get_mut(host).is_some_and(|entry| {
-            entry.take_answer();
-            entry.answer.is_some()
+            entry.take_result();
+            entry.resolved.is_some()
         })
     }
 
@@ -106,9 +106,9 @@ impl Names {
 impl CacheEntry {
     /// If the latest lookup has finished, stores its result and returns when it finished. A failed lookup keeps the
     /// previous result.
-    fn take_answer(&mut self) -> Option<Instant> {
+    fn take_result(&mut self) -> Option<Instant> {
         let Outcome { result, at } = self.lookup.clone()?.now_or_never()?;
-        self.answer = result.ok().or(self.answer.take());
+        self.resolved = result.ok().or(self.resolved.take());
         Some(at)
     }
 }
@@ -176,8 +176,8 @@ mod tests {
 
     /// A lookup that completes when the test sends the result.
     fn slow() -> (oneshot::Sender<Addresses>, impl FnOnce(String) -> BoxFuture<'static, io::Result<Addresses>>) {
-        let (answer, answered) = oneshot::channel();
-        (answer, |_| async { answered.await.map_err(io::Error::other) }.boxed())
+        let (resolved, resolution) = oneshot::channel();
+        (resolved, |_| async { resolution.await.map_err(io::Error::other) }.boxed())
     }
 
     async fn unused(_: String) -> io::Result<Addresses> {
@@ -187,9 +187,9 @@ mod tests {
     #[tokio::test]
     async fn a_lookup_continues_after_its_caller_gives_up() {
         let names = Names { entries: Mutex::default(), fresh_for: Duration::ZERO };
-        let (answer, look_up) = slow();
+        let (resolved, look_up) = slow();
         assert!(timeout(Duration::ZERO, names.find("peer", look_up)).await.is_err());
-        answer.send(addresses(1)).unwrap();
+        resolved.send(addresses(1)).unwrap();
         assert_eq!(names.find("peer", unused).await.unwrap(), addresses(1));
     }
 
@@ -202,12 +202,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_previous_answer_is_used_while_a_lookup_is_slow_or_fails() {
+    async fn the_previous_result_is_used_while_a_lookup_is_slow_or_fails() {
         let names = Names { entries: Mutex::default(), fresh_for: Duration::ZERO };
         assert_eq!(names.find("peer", async |_| Ok(addresses(1))).await.unwrap(), addresses(1));
-        let (answer, look_up) = slow();
+        let (resolved, look_up) = slow();
         assert_eq!(names.find("peer", look_up).await.unwrap(), addresses(1));
-        answer.send(addresses(2)).unwrap();
+        resolved.send(addresses(2)).unwrap();
         assert_eq!(names.find("peer", unused).await.unwrap(), addresses(2));
         let failed = async |_| Err(io::Error::other("no server answers"));
         assert_eq!(names.find("peer", failed).await.unwrap(), addresses(2));

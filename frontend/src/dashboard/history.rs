@@ -99,7 +99,7 @@ fn add_steps(outage: &ObservedOutage, failover: &mut Failover) {
     );
     // The frontend may give up on the old leader only because it has found the new one. That is one step.
     add(Some(outage.noticed).filter(|at| Some(*at) != outage.found), outage.lost, Action::RouteLost);
-    add(outage.gap.map(|(_, end)| end.max(found)), leader, Action::TradeAnswered);
+    add(outage.gap.map(|(_, end)| end.max(found)), leader, Action::TradeAcknowledged);
 }
 
 /// Returns the last catch-ups that none of the `failovers` contains, newest first. A rejoin that changed nothing is
@@ -134,7 +134,7 @@ mod tests {
             let ObservedFailover { failover, .. } = newest(&[outage]);
             let actions: Vec<Action> = failover.steps.into_iter().map(|step| step.action).collect();
             assert_eq!(actions[..2], [Action::TradesStalled, Action::RouteLost]);
-            assert!(matches!(actions[6..], [Action::Ready, Action::RouteFound { .. }, Action::TradeAnswered]));
+            assert!(matches!(actions[6..], [Action::Ready, Action::RouteFound { .. }, Action::TradeAcknowledged]));
         }
     }
 
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn an_isolated_leader_can_answer_the_frontend_after_the_election() {
+    fn an_isolated_leader_can_respond_to_the_frontend_after_the_election() {
         let isolated = ObservedOutage { last_contact: 1_045.0, ..outage() };
         assert_eq!(newest(&[isolated]).outage, Some(isolated));
     }

@@ -17,7 +17,7 @@ pub struct Outage {
     /// The old leader's last response to any call.
     pub last_contact: MonotonicTime,
     /// The old leader's last response to a call with trades.
-    pub last_answer: Option<MonotonicTime>,
+    pub last_response: Option<MonotonicTime>,
     /// When this frontend started to look for a new leader.
     pub noticed: MonotonicTime,
     /// The arrival of the oldest trade that had to wait for the new leader.
@@ -27,7 +27,7 @@ pub struct Outage {
     /// When this frontend found the new leader.
     pub found: Option<MonotonicTime>,
     /// The new leader's first response to a call with trades.
-    pub first_answer: Option<MonotonicTime>,
+    pub first_response: Option<MonotonicTime>,
 }
 
 impl Outage {
@@ -36,7 +36,7 @@ impl Outage {
     /// waited, or the new leader has not responded to one yet.
     pub fn gap(&self) -> Option<(MonotonicTime, MonotonicTime)> {
         let waited_from = self.waited_from?;
-        Some((self.last_answer.map_or(waited_from, |last| last.max(waited_from)), self.first_answer?))
+        Some((self.last_response.map_or(waited_from, |last| last.max(waited_from)), self.first_response?))
     }
 
     /// Whether the new leader was found so long ago that further responses no longer belong to this outage.
@@ -52,7 +52,7 @@ pub enum Signal {
     /// The leader responded to a health check or an order read.
     Contact,
     /// The leader responded to trades.
-    Answer,
+    Response,
 }
 
 /// The last outages, and what must be remembered about the current leader to describe the next one.
@@ -61,7 +61,7 @@ pub struct Outages {
     newest: VecDeque<Outage>,
     leader: Option<ReplicaId>,
     last_contact: MonotonicTime,
-    last_answer: Option<MonotonicTime>,
+    last_response: Option<MonotonicTime>,
 }
 
 impl Outages {
@@ -93,8 +93,8 @@ impl Outages {
         if signal != Signal::None {
             self.last_contact = now;
         }
-        if signal == Signal::Answer {
-            self.last_answer = Some(now);
+        if signal == Signal::Response {
+            self.last_response = Some(now);
         }
         self.leader = leader;
         is_change || is_updated
@@ -108,12 +108,12 @@ impl Outages {
         self.newest.push_back(Outage {
             lost,
             last_contact: self.last_contact,
-            last_answer: self.last_answer,
+            last_response: self.last_response,
             noticed: now,
             waited_from: None,
             successor: None,
             found: None,
-            first_answer: None,
+            first_response: None,
         });
     }
 }
@@ -135,11 +135,11 @@ fn update(
         outage.successor = leader;
         outage.found = Some(now);
     }
-    if signal == Signal::Answer {
+    if signal == Signal::Response {
         match outage.found {
-            Some(_) => outage.first_answer = outage.first_answer.or(Some(now)),
+            Some(_) => outage.first_response = outage.first_response.or(Some(now)),
             // No new leader was found yet, so this is a late response from the old one.
-            None => outage.last_answer = Some(now),
+            None => outage.last_response = Some(now),
         }
     }
     *outage != known
@@ -154,14 +154,14 @@ mod tests {
     }
 
     #[test]
-    fn an_outage_lasts_from_the_last_answer_to_the_first() {
+    fn an_outage_lasts_from_the_last_response_to_the_first() {
         let mut outages = Outages::default();
         outages.observe(at(10), Signal::Contact, Some(3), || None);
-        outages.observe(at(90), Signal::Answer, Some(3), || None);
+        outages.observe(at(90), Signal::Response, Some(3), || None);
         assert!(outages.observe(at(110), Signal::None, None, || Some(at(89))));
         assert!(outages.observe(at(140), Signal::Contact, Some(2), || None));
-        assert!(outages.observe(at(150), Signal::Answer, Some(2), || None));
-        assert!(!outages.observe(at(160), Signal::Answer, Some(2), || None));
+        assert!(outages.observe(at(150), Signal::Response, Some(2), || None));
+        assert!(!outages.observe(at(160), Signal::Response, Some(2), || None));
         let outage = *outages.all().next().unwrap();
         assert_eq!((outage.lost, outage.successor), (3, Some(2)));
         assert_eq!((outage.noticed, outage.found), (at(110), Some(at(140))));
@@ -171,33 +171,33 @@ mod tests {
     #[test]
     fn without_trades_no_gap_is_measured() {
         let mut outages = Outages::default();
-        outages.observe(at(10), Signal::Answer, Some(3), || None);
+        outages.observe(at(10), Signal::Response, Some(3), || None);
         outages.observe(at(500), Signal::None, None, || None);
         outages.observe(at(510), Signal::Contact, Some(2), || None);
         assert_eq!(outages.all().next().unwrap().gap(), None);
         // Trades that arrive later did not wait for the new leader.
         outages.observe(at(600), Signal::None, Some(2), || Some(at(599)));
-        outages.observe(at(601), Signal::Answer, Some(2), || None);
+        outages.observe(at(601), Signal::Response, Some(2), || None);
         assert_eq!(outages.all().next().unwrap().gap(), None);
     }
 
     #[test]
     fn a_trade_long_after_the_outage_does_not_count() {
         let mut outages = Outages::default();
-        outages.observe(at(10), Signal::Answer, Some(3), || None);
+        outages.observe(at(10), Signal::Response, Some(3), || None);
         outages.observe(at(500), Signal::None, None, || None);
         outages.observe(at(510), Signal::Contact, Some(2), || None);
-        outages.observe(at(9_000), Signal::Answer, Some(2), || Some(at(8_999)));
-        assert_eq!(outages.all().next().unwrap().first_answer, None);
+        outages.observe(at(9_000), Signal::Response, Some(2), || Some(at(8_999)));
+        assert_eq!(outages.all().next().unwrap().first_response, None);
     }
 
     #[test]
-    fn the_gap_starts_when_a_trade_arrives_after_the_last_answer() {
+    fn the_gap_starts_when_a_trade_arrives_after_the_last_response() {
         let mut outages = Outages::default();
-        outages.observe(at(10), Signal::Answer, Some(3), || None);
+        outages.observe(at(10), Signal::Response, Some(3), || None);
         outages.observe(at(500), Signal::None, None, || Some(at(480)));
         outages.observe(at(510), Signal::Contact, Some(2), || None);
-        outages.observe(at(520), Signal::Answer, Some(2), || None);
+        outages.observe(at(520), Signal::Response, Some(2), || None);
         assert_eq!(outages.all().next().unwrap().gap(), Some((at(480), at(520))));
     }
 

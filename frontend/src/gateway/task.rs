@@ -392,7 +392,7 @@ impl GatewayTask {
         match event {
             // A late response from an old leader says nothing about the current one.
             GatewayEvent::Operations(Input::CallDone { call, result: Ok(_) }) if self.machine.waits_for(*call) => {
-                Signal::Answer
+                Signal::Response
             }
             GatewayEvent::Queries(Input::CallDone { call, result: Ok(_) }) if self.machine.waits_for(*call) => {
                 Signal::Contact

@@ -155,10 +155,10 @@ fn is_response<T>(result: &Result<T, ApiError>) -> bool {
 
 /// Sends a query to the leader, and gives up after [`LEADER_TIMEOUT`].
 pub(crate) async fn read<Q: TypedQuery>(gateway: &Gateway, query: Q) -> Result<Q::Output, ApiError> {
-    timeout(LEADER_TIMEOUT, gateway.query(query)).await.unwrap_or_else(|_| Err(no_answer()))
+    timeout(LEADER_TIMEOUT, gateway.query(query)).await.unwrap_or_else(|_| Err(no_response()))
 }
 
-fn no_answer() -> ApiError {
+fn no_response() -> ApiError {
     ApiError::new(ErrorKind::NoLeader, "the order leader is not responding")
 }
 
@@ -187,7 +187,7 @@ async fn all_stocks(gateway: &Gateway) -> Result<(StockList, u64), ApiError> {
     if page.items.is_empty() {
         // An empty list is treated as a failure, because in a new cluster the catalog is about to list the initial
         // stocks.
-        return Err(no_answer());
+        return Err(no_response());
     }
     let mut stocks = BTreeMap::new();
     let mut log_index = page.log_index;
@@ -199,7 +199,7 @@ async fn all_stocks(gateway: &Gateway) -> Result<(StockList, u64), ApiError> {
         // page.
         while log_index < page_index {
             // There is no page if the leader has just started, or stocks change faster than they can be read.
-            let changed = read(gateway, StocksChangedAfter(log_index)).await?.ok_or_else(no_answer)?;
+            let changed = read(gateway, StocksChangedAfter(log_index)).await?.ok_or_else(no_response)?;
             log_index = changed.log_index;
             stocks.extend(by_name(changed));
         }
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_leader_answers_only_if_the_catalog_cannot() {
+    async fn the_leader_responds_only_if_the_catalog_cannot() {
         let outage = || error(ErrorKind::CatalogUnavailable);
         assert_eq!(kind(Ok(1), Ok(2)).await, Ok(1));
         assert_eq!(kind(error(ErrorKind::StockNotFound), Ok(2)).await, Err(ErrorKind::StockNotFound));
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_leader_answers_if_the_catalog_is_silent() {
+    async fn the_leader_responds_if_the_catalog_is_silent() {
         assert_eq!(catalog_or_leader(Source::Catalog, ready(()), pending(), ready(Ok(2))).await, Ok(2));
         let late = async {
             sleep(PATIENCE).await;

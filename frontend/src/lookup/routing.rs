@@ -14,7 +14,7 @@ pub(crate) const PATIENCE: Duration = Duration::from_millis(250);
 const QUICK: Duration = Duration::from_millis(10);
 /// While the catalog is slow, one lookup goes to the leader this often, to measure whether the leader is faster.
 const MEASURE_LEADER_EVERY: Duration = Duration::from_secs(1);
-const UNANSWERED_MAX: usize = 64;
+const OUTSTANDING_MAX: usize = 64;
 
 /// A process from which a stock can be read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,7 +50,7 @@ pub(crate) struct Routing {
     pub(crate) patience: Duration,
     connection: Connection,
     /// When the outstanding renewals were sent, oldest first.
-    unanswered: VecDeque<MonotonicTime>,
+    outstanding: VecDeque<MonotonicTime>,
     /// The latency of the last two lease renewals. Renewals wait in the same queues as lookups,
     /// so they show how long a lookup would take.
     catalog_times: [Duration; 2],
@@ -65,7 +65,7 @@ impl Routing {
         Self {
             patience,
             connection: Connection::Opening,
-            unanswered: VecDeque::new(),
+            outstanding: VecDeque::new(),
             catalog_times: [Duration::ZERO; 2],
             leader_time: (Duration::ZERO, MonotonicTime::ZERO),
         }
@@ -73,8 +73,8 @@ impl Routing {
 
     /// Records that a lease renewal request was sent to the catalog.
     pub(crate) fn asked(&mut self, now: MonotonicTime) {
-        if self.unanswered.len() < UNANSWERED_MAX {
-            self.unanswered.push_back(now);
+        if self.outstanding.len() < OUTSTANDING_MAX {
+            self.outstanding.push_back(now);
         }
     }
 
@@ -82,14 +82,14 @@ impl Routing {
     pub(crate) fn responded(&mut self, asked_at: MonotonicTime, serving: Serving, now: MonotonicTime) {
         self.connection = Connection::Open(serving);
         // The catalog responds in order, so all renewals up to this one are settled.
-        self.unanswered.retain(|sent_at| *sent_at > asked_at);
+        self.outstanding.retain(|sent_at| *sent_at > asked_at);
         self.catalog_times = [now.since(asked_at), self.catalog_times[0]];
     }
 
     /// Records that the link to the catalog has closed or could not be opened.
     pub(crate) fn disconnected(&mut self) {
         self.connection = Connection::Closed;
-        self.unanswered.clear();
+        self.outstanding.clear();
     }
 
     /// Whether the link to the catalog has closed or could not be opened. This is false during the first attempt.
@@ -104,7 +104,7 @@ impl Routing {
 
     /// Whether the catalog is disconnected, or has left a renewal unanswered for longer than `patience`.
     pub(crate) fn is_silent(&self, now: MonotonicTime) -> bool {
-        self.is_disconnected() || self.unanswered.front().is_some_and(|sent_at| now.since(*sent_at) > self.patience)
+        self.is_disconnected() || self.outstanding.front().is_some_and(|sent_at| now.since(*sent_at) > self.patience)
     }
 
     /// Records the latency of a lookup at the leader.

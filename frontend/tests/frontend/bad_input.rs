@@ -58,10 +58,10 @@ async fn a_malformed_trade_is_400_and_carries_its_key() {
     let bazaar = bazaar().await;
     for (body, reason) in bad_bodies() {
         let shown = String::from_utf8_lossy(&body).into_owned();
-        let answer = bazaar.post("/orders", body).await;
-        answer.assert_invalid(reason);
-        assert_eq!(answer.json()["error"]["outcome"], "not_applied", "{shown:.80}");
-        assert!(!answer.header("idempotency-key").is_empty(), "{shown:.80}");
+        let response = bazaar.post("/orders", body).await;
+        response.assert_invalid(reason);
+        assert_eq!(response.json()["error"]["outcome"], "not_applied", "{shown:.80}");
+        assert!(!response.header("idempotency-key").is_empty(), "{shown:.80}");
     }
     assert!(bazaar.shared.world().requests.is_empty());
 }
@@ -84,9 +84,9 @@ async fn a_malformed_key_is_400() {
     let bazaar = bazaar().await;
     let body = r#"{"name":"GameStart","type":"buy","quantity":1}"#;
     for key in [&b""[..], &[b'x'; 256], b"t\xc3\xa4st", b"a\tb"] {
-        let answer = send(bazaar.post_to("/orders").header("idempotency-key", key).body(body)).await;
-        answer.assert_invalid(BAD_KEY);
-        assert_eq!(answer.header("idempotency-key"), "");
+        let response = send(bazaar.post_to("/orders").header("idempotency-key", key).body(body)).await;
+        response.assert_invalid(BAD_KEY);
+        assert_eq!(response.header("idempotency-key"), "");
     }
     let request = bazaar.post_to("/orders").header("idempotency-key", "a").header("idempotency-key", "b");
     send(request.body(body)).await.assert_invalid("more than one Idempotency-Key header");
@@ -127,8 +127,8 @@ async fn a_body_over_its_limit_is_413() {
         ("/baskets/1/cancel", TRADE_BODY_BYTES_MAX),
     ] {
         let media = if path == "/order" { "application/x-www-form-urlencoded" } else { "application/json" };
-        let answer = send(bazaar.post_to(path).header("content-type", media).body(vec![b' '; limit + 1])).await;
-        answer.assert_error(413, "payload_too_large", &format!("larger than {limit} bytes"));
+        let response = send(bazaar.post_to(path).header("content-type", media).body(vec![b' '; limit + 1])).await;
+        response.assert_error(413, "payload_too_large", &format!("larger than {limit} bytes"));
     }
 }
 
@@ -164,20 +164,20 @@ async fn raw(bazaar: &Bazaar, bytes: &[u8]) -> String {
     let mut stream = TcpStream::connect(bazaar.public).await.unwrap();
     // The frontend may close before it has read everything.
     let _ = stream.write_all(bytes).await;
-    let mut answer = Vec::new();
+    let mut response = Vec::new();
     let has_no_body = |head: &[u8]| String::from_utf8_lossy(head).contains("content-length: 0\r\n");
     let read = async {
         let mut part = [0; 4_096];
         // A response without a body ends after its headers; a JSON error ends with a newline.
-        while !(answer.ends_with(b"}\n") || (answer.ends_with(b"\r\n\r\n") && has_no_body(&answer))) {
+        while !(response.ends_with(b"}\n") || (response.ends_with(b"\r\n\r\n") && has_no_body(&response))) {
             match stream.read(&mut part).await {
                 Ok(0) | Err(_) => break,
-                Ok(length) => answer.extend_from_slice(&part[..length]),
+                Ok(length) => response.extend_from_slice(&part[..length]),
             }
         }
     };
     tokio::time::timeout(WAIT_MAX, read).await.expect("no answer in time");
-    String::from_utf8_lossy(&answer).into_owned()
+    String::from_utf8_lossy(&response).into_owned()
 }
 
 #[tokio::test]
@@ -203,8 +203,11 @@ async fn invalid_http_requests_are_rejected_and_execute_no_trade() {
         (long_header, 431, "content-length: 0"),
     ];
     for (case, status, reason) in cases {
-        let answer = raw(&bazaar, case.as_bytes()).await;
-        assert!(answer.starts_with(&format!("HTTP/1.1 {status} ")) && answer.contains(reason), "{case:.120}: {answer}");
+        let response = raw(&bazaar, case.as_bytes()).await;
+        assert!(
+            response.starts_with(&format!("HTTP/1.1 {status} ")) && response.contains(reason),
+            "{case:.120}: {response}"
+        );
     }
     assert!(bazaar.shared.world().requests.is_empty());
     assert_eq!(bazaar.post("/orders", body).await.status, 200);

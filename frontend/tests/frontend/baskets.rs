@@ -74,7 +74,7 @@ async fn a_request_about_a_basket_that_keeps_growing_is_refused_after_four_attem
     let usual = usize::from(BASKET_LINES_USUAL);
     bazaar.shared.world().add_hold("till", "alice", usual);
     bazaar.shared.world().holds_grow = true;
-    let answer = bazaar.post("/baskets/1/cancel", "").await;
-    answer.assert_error(503, "overloaded", "other requests keep changing this basket");
+    let response = bazaar.post("/baskets/1/cancel", "").await;
+    response.assert_error(503, "overloaded", "other requests keep changing this basket");
     assert_eq!(take_attempts(&bazaar), [usual, usual + 1, usual + 2, usual + 3]);
 }

@@ -6,9 +6,9 @@ use serde_json::Value;
 use crate::fakes::{Bazaar, bazaar, send};
 
 async fn document(bazaar: &Bazaar) -> Document {
-    let answer = bazaar.get("/openapi.json").await;
-    assert_eq!((answer.status, answer.header("content-type")), (200, "application/json"));
-    Document::new(answer.json())
+    let response = bazaar.get("/openapi.json").await;
+    assert_eq!((response.status, response.header("content-type")), (200, "application/json"));
+    Document::new(response.json())
 }
 
 /// A path with a value for every parameter.
@@ -29,13 +29,13 @@ async fn exactly_the_described_methods_are_allowed() {
                 continue;
             }
             let url = format!("http://{}{}", bazaar.public, filled(path));
-            let answer = send(bazaar.client.request(method.to_uppercase().parse().unwrap(), url)).await;
-            let refused = answer.status != 304 && answer.text.starts_with('{') && {
-                let kind = answer.kind();
+            let response = send(bazaar.client.request(method.to_uppercase().parse().unwrap(), url)).await;
+            let refused = response.status != 304 && response.text.starts_with('{') && {
+                let kind = response.kind();
                 kind == "not_found" || kind == "method_not_allowed"
             };
-            assert_eq!(refused, !described.contains(&(method, path)), "{method} {path}: {}", answer.text);
-            assert_eq!(answer.header("allow").is_empty(), !refused, "{method} {path}");
+            assert_eq!(refused, !described.contains(&(method, path)), "{method} {path}: {}", response.text);
+            assert_eq!(response.header("allow").is_empty(), !refused, "{method} {path}");
         }
     }
 }
@@ -100,7 +100,7 @@ async fn the_docs_page_loads_nothing_from_other_hosts() {
 async fn problem_details_match_the_description() {
     let bazaar = bazaar().await;
     let request = bazaar.client.get(format!("http://{}/stocks/Nobody", bazaar.public));
-    let answer = send(request.header("accept", "application/problem+json")).await;
-    assert_eq!((answer.status, answer.header("content-type")), (404, "application/problem+json"));
-    assert_eq!(answer.json()["kind"], Value::from("stock_not_found"));
+    let response = send(request.header("accept", "application/problem+json")).await;
+    assert_eq!((response.status, response.header("content-type")), (404, "application/problem+json"));
+    assert_eq!(response.json()["kind"], Value::from("stock_not_found"));
 }

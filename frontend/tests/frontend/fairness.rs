@@ -85,10 +85,10 @@ async fn unfinished_batches_take_only_their_share_of_the_memory() {
     let mut open = Vec::new();
     for expected in ["100"; 8].into_iter().chain(["503"]) {
         let mut stream = TcpStream::connect(bazaar.public).await.unwrap();
-        let mut answer = [0; 12];
+        let mut response = [0; 12];
         stream.write_all(head.as_bytes()).await.unwrap();
-        stream.read_exact(&mut answer).await.unwrap();
-        assert_eq!(String::from_utf8_lossy(&answer), format!("HTTP/1.1 {expected}"));
+        stream.read_exact(&mut response).await.unwrap();
+        assert_eq!(String::from_utf8_lossy(&response), format!("HTTP/1.1 {expected}"));
         open.push(stream);
     }
     let mut refusal = Vec::new();

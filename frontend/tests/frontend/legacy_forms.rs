@@ -1,16 +1,16 @@
 //! Legacy request forms. Their responses are compared verbatim.
 
-use crate::fakes::{Answer, BAD_QUANTITY, Bazaar, NO_LEADER, NOT_A_NUMBER, bazaar, send};
+use crate::fakes::{BAD_QUANTITY, Bazaar, NO_LEADER, NOT_A_NUMBER, TestResponse, bazaar, send};
 
-fn plain(answer: &Answer) -> (u16, &str) {
-    (answer.status, answer.text.as_str())
+fn plain(response: &TestResponse) -> (u16, &str) {
+    (response.status, response.text.as_str())
 }
 
 /// Checks that a trade failed with a legacy error whose message contains `reason`.
 #[track_caller]
-fn assert_failed(answer: &Answer, status: u16, reason: &str) {
-    assert_eq!((answer.status, answer.json()["order_no"].as_i64()), (status, Some(-1)), "{}", answer.text);
-    assert!(answer.json()["message"].as_str().unwrap().contains(reason), "{}", answer.text);
+fn assert_failed(response: &TestResponse, status: u16, reason: &str) {
+    assert_eq!((response.status, response.json()["order_no"].as_i64()), (status, Some(-1)), "{}", response.text);
+    assert!(response.json()["message"].as_str().unwrap().contains(reason), "{}", response.text);
 }
 
 #[tokio::test]
@@ -62,8 +62,8 @@ async fn the_legacy_forms_take_the_side_in_any_case_and_read_it_back_as_it_was_s
         let json = format!(r#"{{"stock_name":"GameStart","trade_type":"{side}","quantity":1}}"#);
         let form = format!("name=GameStart&quantity=1&order_type={side}");
         for (path, body) in [("/orders", json), ("/order", form)] {
-            let answer = send(bazaar.post_to(path).body(body)).await;
-            assert_eq!(answer.status, 200, "{path}, {side}: {}", answer.text);
+            let response = send(bazaar.post_to(path).body(body)).await;
+            assert_eq!(response.status, 200, "{path}, {side}: {}", response.text);
             let number = bazaar.shared.world().orders.len();
             assert_eq!(bazaar.get(&format!("/orders?order_no={number}")).await.json()["data"]["trade_type"], side);
             assert_eq!(bazaar.get(&format!("/orders/{number}")).await.json()["data"]["type"], side.to_lowercase());
@@ -113,27 +113,27 @@ async fn only_the_legacy_form_takes_a_quantity_in_quotes() {
 async fn a_slash_at_the_end_of_a_path_is_ignored_unless_it_belongs_to_a_key() {
     let bazaar = bazaar().await;
     let request = bazaar.post_to("/orders/").header("Idempotency-Key", "k/");
-    let answer = send(request.body(r#"{"stock_name":"GameStart","trade_type":"buy","quantity":3}"#)).await;
-    assert_eq!(plain(&answer), (200, r#"{"order_no":1}"#));
+    let response = send(request.body(r#"{"stock_name":"GameStart","trade_type":"buy","quantity":3}"#)).await;
+    assert_eq!(plain(&response), (200, r#"{"order_no":1}"#));
     for path in ["/orders/1/", "/orders/?order_no=1", "/stocks/GameStart/", "/orders/by-key/k/", "/docs/"] {
         assert_eq!(bazaar.get(path).await.status, 200, "{path}");
     }
 }
 
-async fn form(bazaar: &Bazaar, body: &'static str) -> Answer {
+async fn form(bazaar: &Bazaar, body: &'static str) -> TestResponse {
     send(bazaar.post_to("/order").header("content-type", "application/x-www-form-urlencoded").body(body)).await
 }
 
 #[tokio::test]
 async fn a_trade_as_a_form() {
     let bazaar = bazaar().await;
-    let answer = form(&bazaar, "name=GameStart&quantity=3&order_type=sell").await;
-    let order = answer.json()["data"].clone();
+    let response = form(&bazaar, "name=GameStart&quantity=3&order_type=sell").await;
+    let order = response.json()["data"].clone();
     assert_eq!(
-        (answer.status, order["transaction_number"].as_u64(), order["stock_version"].as_u64()),
+        (response.status, order["transaction_number"].as_u64(), order["stock_version"].as_u64()),
         (200, Some(1), Some(2))
     );
-    assert!(!answer.header("idempotency-key").is_empty());
+    assert!(!response.header("idempotency-key").is_empty());
     for (body, reason) in [
         ("", "missing field `name`"),
         ("name=GameStart", "missing field `quantity`"),

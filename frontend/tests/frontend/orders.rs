@@ -8,31 +8,31 @@ async fn with_orders(count: usize) -> Bazaar {
     let bazaar = bazaar().await;
     for number in 1..=count {
         let key = format!("key/{number} ?");
-        let answer = bazaar.post_keyed(&key, r#"{"name":"BoarCo","type":"sell","quantity":2}"#).await;
-        assert_eq!(answer.status, 200);
+        let response = bazaar.post_keyed(&key, r#"{"name":"BoarCo","type":"sell","quantity":2}"#).await;
+        assert_eq!(response.status, 200);
     }
     bazaar
 }
 
 #[tokio::test]
 async fn an_order_can_be_read() {
-    let answer = with_orders(2).await.get("/orders/2").await;
-    assert_eq!(answer.status, 200);
+    let response = with_orders(2).await.get("/orders/2").await;
+    assert_eq!(response.status, 200);
     let expected = r#"{"data":{"number":2,"name":"BoarCo","type":"sell","quantity":2,"price":23.75,"stock_version":3,"time":"2026-03-01T09:30:00.123Z","key":"key/2 ?"}}"#;
-    assert_eq!(answer.text, format!("{expected}\n"));
+    assert_eq!(response.text, format!("{expected}\n"));
 }
 
 #[tokio::test]
 async fn unknown_numbers_are_404_and_other_texts_are_400() {
     let bazaar = with_orders(1).await;
     for number in ["0", "2", "00", "18446744073709551616", "99999999999999999999999999"] {
-        let answer = bazaar.get(&format!("/orders/{number}")).await;
-        assert_eq!((answer.status, answer.kind().as_str()), (404, "order_not_found"), "{number}");
-        assert_eq!(answer.json()["error"]["message"], "order not found");
+        let response = bazaar.get(&format!("/orders/{number}")).await;
+        assert_eq!((response.status, response.kind().as_str()), (404, "order_not_found"), "{number}");
+        assert_eq!(response.json()["error"]["message"], "order not found");
     }
     for text in ["abc", "-1", "1.5", "1e3", "%00", "%20", "%FF", "by-key"] {
-        let answer = bazaar.get(&format!("/orders/{text}")).await;
-        answer.assert_invalid(if text == "%FF" { "invalid path" } else { "invalid order number" });
+        let response = bazaar.get(&format!("/orders/{text}")).await;
+        response.assert_invalid(if text == "%FF" { "invalid path" } else { "invalid order number" });
     }
 }
 
@@ -40,8 +40,8 @@ async fn unknown_numbers_are_404_and_other_texts_are_400() {
 async fn the_last_page_has_no_next_after() {
     let bazaar = with_orders(3).await;
     let first = bazaar.get("/orders?limit=2").await;
-    let numbers = |answer: &crate::fakes::Answer| {
-        let data = answer.json()["data"].as_array().unwrap().clone();
+    let numbers = |response: &crate::fakes::TestResponse| {
+        let data = response.json()["data"].as_array().unwrap().clone();
         data.iter().map(|order| order["number"].as_u64().unwrap()).collect::<Vec<_>>()
     };
     assert_eq!((numbers(&first), first.json()["next_after"].clone()), (vec![1, 2], json!(2)));

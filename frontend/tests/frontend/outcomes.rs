@@ -47,10 +47,10 @@ async fn check_outcomes(
             }
             let request = spoil(request.header("accept", accept).body(body));
             checks.push(async move {
-                let answer = send(request).await;
-                let found = (answer.status, answer.json().pointer(field).cloned());
-                assert_eq!(found, (status, Some(expected.into())), "{path} with key {key:?}: {}", answer.text);
-                assert!(answer.text.contains(reason), "{path} with key {key:?}: {}", answer.text);
+                let response = send(request).await;
+                let found = (response.status, response.json().pointer(field).cloned());
+                assert_eq!(found, (status, Some(expected.into())), "{path} with key {key:?}: {}", response.text);
+                assert!(response.text.contains(reason), "{path} with key {key:?}: {}", response.text);
             });
         }
     }
@@ -75,9 +75,9 @@ async fn an_invalid_request_says_nothing_about_its_key() {
         (too_large, 413, "payload_too_large", "request body is larger than"),
         (two_keys, 400, "invalid_request", "more than one Idempotency-Key header"),
     ] {
-        let answer = send(request).await;
-        answer.assert_error(status, kind, reason);
-        assert_eq!(answer.json()["error"]["outcome"], "unknown");
+        let response = send(request).await;
+        response.assert_error(status, kind, reason);
+        assert_eq!(response.json()["error"]["outcome"], "unknown");
     }
 }
 
@@ -97,9 +97,9 @@ async fn a_key_counts_wherever_the_client_may_have_put_it() {
         bazaar.post_to("/admin/stocks").header("x-idempotency-key", "k").body(restock),
         bazaar.post_to("/admin/stocks").body(restock.replace('}', r#","key":"k"}"#)),
     ] {
-        let answer = send(request.bearer_auth("revoked")).await;
-        answer.assert_error(401, "unauthenticated", UNKNOWN_TOKEN);
-        assert_eq!(answer.json()["error"]["outcome"], "unknown");
+        let response = send(request.bearer_auth("revoked")).await;
+        response.assert_error(401, "unauthenticated", UNKNOWN_TOKEN);
+        assert_eq!(response.json()["error"]["outcome"], "unknown");
     }
 }
 
@@ -119,20 +119,24 @@ async fn without_a_leader_nothing_is_known_about_a_key() {
 #[tokio::test]
 async fn the_message_about_an_unknown_outcome_has_the_generated_key() {
     let bazaar = bazaar_with("trade_deadline_ms = 300").await;
-    bazaar.shared.world().lost_answers = usize::MAX;
-    let answer = bazaar.post("/orders", TRADE).await;
-    answer.assert_error(504, "outcome_unknown", &format!("(Idempotency-Key: {})", answer.header("idempotency-key")));
+    bazaar.shared.world().lost_responses = usize::MAX;
+    let response = bazaar.post("/orders", TRADE).await;
+    response.assert_error(
+        504,
+        "outcome_unknown",
+        &format!("(Idempotency-Key: {})", response.header("idempotency-key")),
+    );
 }
 
 /// The frontend generated the key, so only its own retry can show that the trade was executed.
 #[tokio::test]
 async fn an_accepted_trade_whose_order_cannot_be_read_has_an_unknown_outcome() {
     let bazaar = bazaar_with("").await;
-    bazaar.shared.world().lost_answers = 1;
+    bazaar.shared.world().lost_responses = 1;
     bazaar.shared.world().before_read = |world, _| world.orders.clear();
-    let answer = bazaar.post("/orders", TRADE).await;
-    answer.assert_error(500, "internal", "the leader did not return an accepted order");
-    assert_eq!(answer.json()["error"]["outcome"], "unknown");
+    let response = bazaar.post("/orders", TRADE).await;
+    response.assert_error(500, "internal", "the leader did not return an accepted order");
+    assert_eq!(response.json()["error"]["outcome"], "unknown");
 }
 
 /// On a 503, a client assumes that its write had no effect.
@@ -146,10 +150,10 @@ async fn an_accepted_write_does_not_fail_with_the_503_of_the_read_after_it() {
     // On a busy machine, the write itself can miss the deadline.
     let attempt = async || {
         bazaar.shared.world().operations.clear();
-        let answer = send(impatient.post_to("/orders/1/returns").header("idempotency-key", "k")).await;
-        let is_late = bazaar.shared.world().operations.is_empty() || answer.text.contains("outcome unknown");
-        (!is_late).then_some(answer)
+        let response = send(impatient.post_to("/orders/1/returns").header("idempotency-key", "k")).await;
+        let is_late = bazaar.shared.world().operations.is_empty() || response.text.contains("outcome unknown");
+        (!is_late).then_some(response)
     };
-    let answer = wait_until("the leader answers the write in time", attempt).await.unwrap();
-    answer.assert_error(504, "outcome_unknown", "order 1 was accepted, but cannot be read");
+    let response = wait_until("the leader answers the write in time", attempt).await.unwrap();
+    response.assert_error(504, "outcome_unknown", "order 1 was accepted, but cannot be read");
 }

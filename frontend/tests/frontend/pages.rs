@@ -156,8 +156,8 @@ async fn a_limit_above_the_largest_page_is_refused_and_not_lowered() {
     let lists = ["/orders", "/events", "/baskets", "/accounts/alice"].map(|path| (path, PAGE_ORDERS_MAX));
     for (path, max) in lists.into_iter().chain([("/stocks", PAGE_STOCKS_MAX)]) {
         for limit in [0, max + 1] {
-            let answer = bazaar.get(&format!("{path}?limit={limit}")).await;
-            answer.assert_invalid(&format!("limit: expected 1 to {max}, got {limit}"));
+            let response = bazaar.get(&format!("{path}?limit={limit}")).await;
+            response.assert_invalid(&format!("limit: expected 1 to {max}, got {limit}"));
         }
     }
 }

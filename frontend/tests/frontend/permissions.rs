@@ -350,11 +350,11 @@ async fn a_bound_token_reads_only_its_own_account_and_an_anonymous_sender_none()
         }
         for (path, noun) in [("/orders/", "order"), ("/order?order_number=", "order"), ("/baskets/", "basket")] {
             for number in [1, 2] {
-                let answer = send(get(&format!("{path}{number}"))).await;
+                let response = send(get(&format!("{path}{number}"))).await;
                 if visible.contains(&number) {
-                    assert_eq!(answer.status, 200, "{path}{number} for {token:?}");
+                    assert_eq!(response.status, 200, "{path}{number} for {token:?}");
                 } else {
-                    answer.assert_error(404, &format!("{noun}_not_found"), &format!("{noun} not found"));
+                    response.assert_error(404, &format!("{noun}_not_found"), &format!("{noun} not found"));
                 }
             }
         }

@@ -3,12 +3,12 @@
 use bazaar_protocol::limits::BATCH_TRADES_MAX;
 use serde_json::{Value, json};
 
-use crate::fakes::{Answer, Bazaar, bazaar, bazaar_with, send};
+use crate::fakes::{Bazaar, TestResponse, bazaar, bazaar_with, send};
 
 const TRADE: &str = r#"{"name":"GameStart","type":"buy","quantity":1}"#;
 const RESTORED: &str = "the cluster was restored or replaced";
 
-async fn buy(bazaar: &Bazaar, key: &str, tag: &str) -> Answer {
+async fn buy(bazaar: &Bazaar, key: &str, tag: &str) -> TestResponse {
     send(bazaar.post_to("/orders").header("idempotency-key", key).header("if-match", tag).body(TRADE)).await
 }
 
@@ -24,10 +24,10 @@ async fn an_old_etag_makes_no_new_trade_but_repeats_one_from_the_backup() {
     let old = etag(&bazaar).await;
     let bazaar = bazaar.restore(1).await;
     for (key, tag, replayed) in [("a", old.as_str(), ""), ("a", &old, "true"), ("b", "\"2\"", "")] {
-        let answer = buy(&bazaar, key, tag).await;
-        answer.assert_error(412, "stock_changed", RESTORED);
-        assert_eq!(answer.header("idempotency-replayed"), replayed, "{tag}");
-        assert_eq!(answer.json()["error"]["outcome"], "not_applied");
+        let response = buy(&bazaar, key, tag).await;
+        response.assert_error(412, "stock_changed", RESTORED);
+        assert_eq!(response.header("idempotency-replayed"), replayed, "{tag}");
+        assert_eq!(response.json()["error"]["outcome"], "not_applied");
     }
     let again = buy(&bazaar, "kept", &first_tag).await;
     assert_eq!((again.status, again.text), (200, first.text));
@@ -40,8 +40,8 @@ async fn a_new_etag_works_after_the_restore() {
     let tag = etag(&bazaar).await;
     let lookup = bazaar.client.get(format!("http://{}/stocks/GameStart", bazaar.public));
     assert_eq!(send(lookup.header("if-none-match", &tag)).await.status, 304);
-    let answer = buy(&bazaar, "k", &tag).await;
-    assert_eq!((answer.status, answer.header("x-cluster-id")), (200, "restored-1"));
+    let response = buy(&bazaar, "k", &tag).await;
+    assert_eq!((response.status, response.header("x-cluster-id")), (200, "restored-1"));
 }
 
 #[tokio::test]
@@ -49,22 +49,22 @@ async fn a_waiting_trade_does_not_take_its_version_into_the_next_cluster() {
     for tag in ["\"1@bazaar-1\"", "\"1\""] {
         let bazaar = bazaar().await;
         let stocks = bazaar.shared.world().stocks.clone();
-        bazaar.shared.world().lost_answers = usize::MAX;
+        bazaar.shared.world().lost_responses = usize::MAX;
         let replace = async {
             bazaar.until("the first attempt", |world| !world.requests.is_empty()).await;
             let mut world = bazaar.shared.world();
             world.restore(0);
             world.stocks = stocks;
-            world.lost_answers = 0;
+            world.lost_responses = 0;
         };
         // The real process exits, which aborts the request.
         tokio::select! {
-            answer = buy(&bazaar, "k", tag) => panic!("{}", answer.text),
+            response = buy(&bazaar, "k", tag) => panic!("{}", response.text),
             () = replace => {}
         }
         let bazaar = bazaar.restart().await;
-        let answer = buy(&bazaar, "k", tag).await;
-        answer.assert_error(412, "stock_changed", RESTORED);
+        let response = buy(&bazaar, "k", tag).await;
+        response.assert_error(412, "stock_changed", RESTORED);
         assert_eq!(bazaar.shared.world().orders, [], "{tag}");
     }
 }
@@ -83,9 +83,9 @@ async fn versions_in_a_batch_must_name_the_restored_cluster() {
         if let Some(cluster) = cluster {
             request = request.header("x-cluster-id", cluster);
         }
-        let answer = send(request).await.json();
-        assert_eq!(answer["data"][0]["error"]["kind"].as_str(), error, "{answer}");
-        assert!(answer["data"][1]["transaction_number"].is_u64(), "{answer}");
+        let response = send(request).await.json();
+        assert_eq!(response["data"][0]["error"]["kind"].as_str(), error, "{response}");
+        assert!(response["data"][1]["transaction_number"].is_u64(), "{response}");
     }
 }
 
@@ -121,7 +121,7 @@ async fn every_old_version_in_the_largest_batch_is_rejected_unless_the_backup_ha
 }
 
 #[tokio::test]
-async fn answers_name_their_cluster_and_order_numbers_of_another_are_refused() {
+async fn responses_name_their_cluster_and_order_numbers_of_another_are_refused() {
     let bazaar = bazaar().await;
     bazaar.post_keyed("k", TRADE).await;
     let bazaar = bazaar.restore(1).await;
@@ -154,9 +154,9 @@ async fn an_old_version_is_noticed_behind_a_trade_without_one() {
         {"key": "plain", "name": "BoarCo", "type": "buy", "quantity": 1},
         {"key": "versioned", "name": "GameStart", "type": "buy", "quantity": 1, "stock_version": 1},
     ]});
-    let answer = send(bazaar.post_to("/orders/batch").json(&orders)).await.json();
-    assert_eq!(answer["data"][0]["transaction_number"], 1, "{answer}");
-    assert!(answer["data"][1]["error"]["message"].as_str().is_some_and(|text| text.contains(RESTORED)), "{answer}");
+    let response = send(bazaar.post_to("/orders/batch").json(&orders)).await.json();
+    assert_eq!(response["data"][0]["transaction_number"], 1, "{response}");
+    assert!(response["data"][1]["error"]["message"].as_str().is_some_and(|text| text.contains(RESTORED)), "{response}");
 }
 
 /// The same number may now belong to another customer's order.
@@ -169,14 +169,14 @@ async fn an_order_number_of_another_cluster_is_returned_only_if_that_repeats_a_r
     let give_back = async |key: &str, cluster: &str| {
         bazaar.shared.world().operations.clear();
         let request = bazaar.post_to("/orders/1/returns").header("idempotency-key", key);
-        let answer = send(request.header("x-cluster-id", cluster)).await;
-        (answer, !bazaar.shared.world().operations.is_empty())
+        let response = send(request.header("x-cluster-id", cluster)).await;
+        (response, !bazaar.shared.world().operations.is_empty())
     };
     let (refused, is_sent) = give_back("new", "bazaar-1").await;
     refused.assert_error(421, "wrong_cluster", "the order number belongs to another cluster");
     assert!(!is_sent);
     let (repeated, _) = give_back("kept", "bazaar-1").await;
     assert_eq!((repeated.status, repeated.header("idempotency-replayed")), (200, "true"), "{}", repeated.text);
-    let (answer, is_sent) = give_back("new", "restored-1").await;
-    assert!(is_sent, "{}", answer.text);
+    let (response, is_sent) = give_back("new", "restored-1").await;
+    assert!(is_sent, "{}", response.text);
 }

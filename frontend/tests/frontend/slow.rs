@@ -15,7 +15,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 async fn a_trade_with_a_slow_body_is_408_and_not_executed() {
     let bazaar = bazaar().await;
     let stream = TcpStream::connect(bazaar.public).await.unwrap();
-    let (mut answers, mut requests) = stream.into_split();
+    let (mut responses, mut requests) = stream.into_split();
     requests.write_all(b"POST /orders HTTP/1.1\r\nhost: x\r\ncontent-length: 10000\r\n\r\n{").await.unwrap();
     tokio::spawn(async move {
         // The timeout applies to the complete body, not to each byte.
@@ -23,18 +23,21 @@ async fn a_trade_with_a_slow_body_is_408_and_not_executed() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     });
-    let answered = async {
-        let mut answer = Vec::new();
+    let responded = async {
+        let mut response = Vec::new();
         let mut part = [0; 1_024];
-        while !answer.contains(&b'}') {
-            let count = answers.read(&mut part).await.unwrap();
+        while !response.contains(&b'}') {
+            let count = responses.read(&mut part).await.unwrap();
             assert_ne!(count, 0, "closed without an answer");
-            answer.extend_from_slice(&part[..count]);
+            response.extend_from_slice(&part[..count]);
         }
-        String::from_utf8_lossy(&answer).into_owned()
+        String::from_utf8_lossy(&response).into_owned()
     };
-    let answer = tokio::time::timeout(TIMEOUT, answered).await.expect("an answer");
-    assert!(answer.starts_with("HTTP/1.1 408 ") && answer.contains("request body is arriving too slowly"), "{answer}");
+    let response = tokio::time::timeout(TIMEOUT, responded).await.expect("an answer");
+    assert!(
+        response.starts_with("HTTP/1.1 408 ") && response.contains("request body is arriving too slowly"),
+        "{response}"
+    );
     assert!(bazaar.shared.world().requests.is_empty());
 }
 
@@ -44,10 +47,10 @@ async fn idle_connections_are_closed_after_the_configured_time() {
     let mut stream = TcpStream::connect(bazaar.public).await.unwrap();
     let request = "GET /stocks/GameStart HTTP/1.1\r\nhost: x\r\n\r\n";
     stream.write_all(request.as_bytes()).await.unwrap();
-    let mut answer = String::new();
-    let closed = tokio::time::timeout(TIMEOUT, stream.read_to_string(&mut answer)).await;
+    let mut response = String::new();
+    let closed = tokio::time::timeout(TIMEOUT, stream.read_to_string(&mut response)).await;
     closed.expect("the connection is not closed in time").unwrap();
-    assert!(answer.starts_with("HTTP/1.1 200 "), "{answer}");
+    assert!(response.starts_with("HTTP/1.1 200 "), "{response}");
     let default = Duration::from_millis(bazaar_protocol::config::FrontendConfig::default().idle_timeout_ms);
     assert!(default > Duration::from_secs(60), "the default must be longer than the 60 s of most load balancers");
 }

@@ -12,7 +12,7 @@ const GAME_START: &str = "{\"data\":{\"name\":\"GameStart\",\"price\":15.99,\"qu
      \"version\":1,\"held\":0,\"sellers\":\"anyone\"}}\n";
 
 #[tokio::test]
-async fn the_second_lookup_is_a_hit_with_the_same_answer() {
+async fn the_second_lookup_is_a_hit_with_the_same_response() {
     let bazaar = bazaar().await;
     let first = bazaar.get("/stocks/GameStart").await;
     let second = bazaar.get("/stocks/GameStart").await;
@@ -24,32 +24,36 @@ async fn the_second_lookup_is_a_hit_with_the_same_answer() {
 }
 
 #[tokio::test]
-async fn a_known_version_is_answered_with_304() {
+async fn a_known_version_gets_304() {
     let bazaar = bazaar().await;
     let url = format!("http://{}/stocks/GameStart", bazaar.public);
     for tags in ["\"1@bazaar-1\"", "W/\"1@bazaar-1\"", "\"7\", \"1@bazaar-1\"", "*"] {
-        let answer = send(bazaar.client.get(&url).header("if-none-match", tags)).await;
-        assert_eq!((answer.status, answer.text.as_str(), answer.header("etag")), (304, "", "\"1@bazaar-1\""), "{tags}");
+        let response = send(bazaar.client.get(&url).header("if-none-match", tags)).await;
+        assert_eq!(
+            (response.status, response.text.as_str(), response.header("etag")),
+            (304, "", "\"1@bazaar-1\""),
+            "{tags}"
+        );
     }
     assert_eq!(send(bazaar.client.get(&url).header("if-none-match", "\"2\"")).await.status, 200);
 }
 
 #[tokio::test]
-async fn after_a_restore_a_known_version_is_not_answered_with_304() {
+async fn after_a_restore_a_known_version_does_not_get_304() {
     let bazaar = bazaar().await;
     let bazaar = bazaar.restore(0).await;
     let url = format!("http://{}/stocks/GameStart", bazaar.public);
-    let answer = send(bazaar.client.get(&url).header("if-none-match", "\"1@bazaar-1\"")).await;
-    assert_eq!((answer.status, answer.text.as_str()), (200, GAME_START));
+    let response = send(bazaar.client.get(&url).header("if-none-match", "\"1@bazaar-1\"")).await;
+    assert_eq!((response.status, response.text.as_str()), (200, GAME_START));
 }
 
 #[tokio::test]
 async fn an_unknown_stock_is_404_and_not_cached() {
     let bazaar = bazaar().await;
     for fetches in 1..=2 {
-        let answer = bazaar.get("/stocks/Nobody").await;
-        assert_eq!((answer.status, answer.kind().as_str()), (404, "stock_not_found"));
-        assert_eq!(answer.json()["error"]["message"], "stock not found");
+        let response = bazaar.get("/stocks/Nobody").await;
+        assert_eq!((response.status, response.kind().as_str()), (404, "stock_not_found"));
+        assert_eq!(response.json()["error"]["message"], "stock not found");
         assert_eq!(bazaar.shared.fetches(), fetches);
     }
 }
@@ -99,7 +103,7 @@ async fn lookups_skip_a_silent_catalog_until_it_responds_again() {
 }
 
 #[tokio::test]
-async fn an_answer_marked_not_cacheable_is_fetched_again() {
+async fn a_response_marked_not_cacheable_is_fetched_again() {
     let bazaar = bazaar().await;
     bazaar.shared.world().cacheable = false;
     for _ in 0..2 {
@@ -162,27 +166,27 @@ async fn without_a_catalog_lookups_fail_as_catalog_unavailable() {
         config,
         tokio_util::sync::CancellationToken::new(),
     ));
-    let answer = send(Caller::new().http().get(format!("http://{public}/stocks/GameStart"))).await;
-    answer.assert_error(503, "catalog_unavailable", "the request to the catalog failed (not connected)");
-    assert_eq!(answer.header("retry-after"), "1");
+    let response = send(Caller::new().http().get(format!("http://{public}/stocks/GameStart"))).await;
+    response.assert_error(503, "catalog_unavailable", "the request to the catalog failed (not connected)");
+    assert_eq!(response.header("retry-after"), "1");
     let leader = send(Caller::new().http().get(format!("http://{public}/leader"))).await;
     leader.assert_error(503, "no_quorum", "0 of 1 replicas reachable");
 }
 
 #[tokio::test]
 async fn the_list_of_stocks_comes_from_the_catalog() {
-    let answer = bazaar().await.get("/stocks").await;
-    assert_eq!(answer.status, 200);
-    assert_eq!(answer.json()["data"][0]["name"], "BoarCo");
-    assert_eq!(answer.header("x-log-index"), "5", "the list has the log index at which it was current");
+    let response = bazaar().await.get("/stocks").await;
+    assert_eq!(response.status, 200);
+    assert_eq!(response.json()["data"][0]["name"], "BoarCo");
+    assert_eq!(response.header("x-log-index"), "5", "the list has the log index at which it was current");
 }
 
 #[tokio::test]
 async fn the_request_id_is_sent_to_the_catalog_and_returned() {
     let bazaar = bazaar().await;
     let request = bazaar.client.get(format!("http://{}/stocks/GameStart", bazaar.public));
-    let answer = send(request.header("x-request-id", "id-7")).await;
-    assert_eq!(answer.header("x-request-id"), "id-7");
+    let response = send(request.header("x-request-id", "id-7")).await;
+    assert_eq!(response.header("x-request-id"), "id-7");
     assert_eq!(bazaar.shared.world().ids, ["id-7"]);
 }
 
@@ -201,7 +205,7 @@ async fn lookups(bazaar: &Bazaar, count: usize) -> Vec<tokio::task::JoinHandle<S
 }
 
 #[tokio::test]
-async fn a_lookup_that_waits_for_the_catalog_is_answered_by_the_leader_when_the_link_closes() {
+async fn a_lookup_that_waits_for_the_catalog_is_served_by_the_leader_when_the_link_closes() {
     let bazaar = bazaar().await;
     *bazaar.shared.gate.lock() = Some(Arc::new(Notify::new()));
     let tasks = lookups(&bazaar, 3).await;

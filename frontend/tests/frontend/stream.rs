@@ -337,13 +337,17 @@ async fn a_stream_continues_during_a_failover() {
 async fn malformed_positions_are_400() {
     let bazaar = bazaar().await;
     for query in ["after=x", "after=-1", "after=", "after=1&after=2", "after=18446744073709551616"] {
-        let answer = bazaar.get(&format!("/orders/stream?{query}")).await;
-        answer.assert_invalid(if query.contains('&') { "duplicate field `after`" } else { "invalid after: expected" });
+        let response = bazaar.get(&format!("/orders/stream?{query}")).await;
+        response.assert_invalid(if query.contains('&') {
+            "duplicate field `after`"
+        } else {
+            "invalid after: expected"
+        });
     }
     for id in ["x", "-1", "+1", "1.0", "", "18446744073709551616", "@bazaar-1"] {
         let request = bazaar.client.get(format!("http://{}/orders/stream?after=1", bazaar.public));
-        let answer = send(request.header("last-event-id", id)).await;
-        answer.assert_invalid("invalid Last-Event-ID: expected");
+        let response = send(request.header("last-event-id", id)).await;
+        response.assert_invalid("invalid Last-Event-ID: expected");
     }
 }
 

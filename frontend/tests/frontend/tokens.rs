@@ -14,7 +14,7 @@ use tokio::{
 };
 
 use crate::{
-    fakes::{Answer, Bazaar, NO_TOKEN, UNKNOWN_TOKEN, bazaar_of, send},
+    fakes::{Bazaar, NO_TOKEN, TestResponse, UNKNOWN_TOKEN, bazaar_of, send},
     ui::{TOKEN as PLAYGROUND_TOKEN, playground_options},
 };
 
@@ -41,12 +41,12 @@ pub(crate) async fn guarded_of(options: Options, more: &str) -> (Bazaar, TempDir
 }
 
 impl Bazaar {
-    async fn trade_as(&self, token: &str, key: &str, body: &'static str) -> Answer {
+    async fn trade_as(&self, token: &str, key: &str, body: &'static str) -> TestResponse {
         let request = self.post_to("/orders").bearer_auth(token).header("content-type", "application/json");
         send(request.header("idempotency-key", key).body(body)).await
     }
 
-    async fn get_as(&self, token: &str, path: &str) -> Answer {
+    async fn get_as(&self, token: &str, path: &str) -> TestResponse {
         send(self.client.get(format!("http://{}{path}", self.public)).bearer_auth(token)).await
     }
 

@@ -8,24 +8,24 @@ use crate::fakes::{BAD_QUANTITY, NO_LEADER, QUEUE_IS_FULL, bazaar, bazaar_with, 
 const BUY_3: &str = r#"{"name":"GameStart","type":"buy","quantity":3}"#;
 
 #[tokio::test]
-async fn a_trade_is_answered_with_its_order() {
+async fn a_trade_is_acknowledged_with_its_order() {
     let bazaar = bazaar().await;
-    let answer =
+    let response =
         bazaar.post("/orders", r#"{"name":"GameStart","type":"buy","quantity":3,"reference":"cart 17"}"#).await;
-    assert_eq!(answer.status, 200);
-    let mut order = answer.json()["data"].clone();
-    assert_eq!(order["key"], answer.header("idempotency-key"));
+    assert_eq!(response.status, 200);
+    let mut order = response.json()["data"].clone();
+    assert_eq!(order["key"], response.header("idempotency-key"));
     assert_eq!(order.as_object_mut().unwrap().remove("transaction_number"), Some(json!(1)));
     assert_eq!(bazaar.get("/orders/1").await.json()["data"], order);
     assert_eq!((order["number"].clone(), order["reference"].clone()), (json!(1), json!("cart 17")));
     assert_eq!(order["time"], "2026-03-01T09:30:00.123Z");
     // The generated key is a UUIDv7.
-    assert_eq!((answer.header("idempotency-key").len(), &answer.header("idempotency-key")[14..15]), (36, "7"));
-    assert_eq!(answer.header("idempotency-replayed"), "");
+    assert_eq!((response.header("idempotency-key").len(), &response.header("idempotency-key")[14..15]), (36, "7"));
+    assert_eq!(response.header("idempotency-replayed"), "");
 }
 
 #[tokio::test]
-async fn the_same_key_gets_the_same_answer_marked_as_a_replay() {
+async fn the_same_key_gets_the_same_response_marked_as_a_replay() {
     let bazaar = bazaar().await;
     let first = bazaar.post_keyed("my key/1", BUY_3).await;
     let second = bazaar.post_keyed("my key/1", BUY_3).await;
@@ -41,10 +41,10 @@ async fn the_same_key_gets_the_same_answer_marked_as_a_replay() {
 async fn a_rejection_is_stored_with_the_key() {
     let bazaar = bazaar().await;
     for replayed in ["", "true"] {
-        let answer = bazaar.post_keyed("k1", r#"{"name":"MenhirCo","type":"buy","quantity":1}"#).await;
-        answer.assert_error(409, "insufficient_quantity", "0 available");
-        assert_eq!((answer.header("idempotency-key"), answer.header("idempotency-replayed")), ("k1", replayed));
-        assert_eq!(answer.json()["error"]["outcome"], "not_applied");
+        let response = bazaar.post_keyed("k1", r#"{"name":"MenhirCo","type":"buy","quantity":1}"#).await;
+        response.assert_error(409, "insufficient_quantity", "0 available");
+        assert_eq!((response.header("idempotency-key"), response.header("idempotency-replayed")), ("k1", replayed));
+        assert_eq!(response.json()["error"]["outcome"], "not_applied");
     }
     let unknown = bazaar.post("/orders", r#"{"name":"Nobody","type":"sell","quantity":1}"#).await;
     assert_eq!((unknown.status, unknown.kind().as_str()), (404, "stock_not_found"));
@@ -57,8 +57,8 @@ async fn a_trade_can_require_a_price_and_a_version() {
     let bazaar = bazaar().await;
     let etag = bazaar.get("/stocks/GameStart").await.header("etag").to_owned();
     let limited = r#"{"name":"GameStart","type":"buy","quantity":1,"limit_price":15.98}"#;
-    let answer = bazaar.post_keyed("k1", limited).await;
-    answer.assert_error(409, "price_limit", "the current price is 15.99");
+    let response = bazaar.post_keyed("k1", limited).await;
+    response.assert_error(409, "price_limit", "the current price is 15.99");
     let trade = |tag: &str| send(bazaar.post_to("/orders").header("if-match", tag).body(BUY_3));
     assert_eq!(trade(&etag).await.status, 200);
     let outdated = trade(&etag).await;
@@ -80,23 +80,23 @@ async fn a_trade_can_require_a_price_and_a_version() {
 async fn an_operation_is_not_sent_before_the_cluster_has_its_version() {
     let bazaar = bazaar_with("health_check_interval_ms = 10").await;
     bazaar.shared.world().cluster_version = 0;
-    bazaar.until_answer("/orders", BUY_3, 503).await;
+    bazaar.until_status("/orders", BUY_3, 503).await;
     let calls = bazaar.shared.world().requests.len();
     let refused = bazaar.post("/orders", BUY_3).await;
     assert_eq!((refused.kind().as_str(), refused.header("retry-after")), ("upgrading", "1"));
     assert_eq!(bazaar.shared.world().requests.len(), calls);
     bazaar.shared.world().cluster_version = 1;
-    bazaar.until_answer("/orders", r#"{"name":"GameStart","type":"sell","quantity":1}"#, 200).await;
+    bazaar.until_status("/orders", r#"{"name":"GameStart","type":"sell","quantity":1}"#, 200).await;
 }
 
 #[tokio::test]
-async fn after_a_lost_answer_the_frontend_retries_with_the_same_key() {
+async fn after_a_lost_response_the_frontend_retries_with_the_same_key() {
     let bazaar = bazaar().await;
-    bazaar.shared.world().lost_answers = 1;
-    let answer = bazaar.post("/orders", BUY_3).await;
-    assert_eq!((answer.status, bazaar.shared.world().orders.len()), (200, 1));
+    bazaar.shared.world().lost_responses = 1;
+    let response = bazaar.post("/orders", BUY_3).await;
+    assert_eq!((response.status, bazaar.shared.world().orders.len()), (200, 1));
     // The client sent the trade only once.
-    assert_eq!(answer.header("idempotency-replayed"), "");
+    assert_eq!(response.header("idempotency-replayed"), "");
     assert_eq!(bazaar.shared.world().requests, [1, 1]);
 }
 
@@ -116,10 +116,10 @@ async fn clients_do_not_notice_a_change_of_the_leader() {
 async fn without_a_leader_a_trade_fails_at_its_deadline() {
     let bazaar = bazaar_with("trade_deadline_ms = 300").await;
     bazaar.lose_leader().await;
-    let answer = bazaar.post_keyed("k1", BUY_3).await;
-    answer.assert_error(503, "no_leader", NO_LEADER);
-    assert_eq!((answer.header("retry-after"), answer.header("idempotency-key")), ("1", "k1"));
-    assert_eq!(answer.json()["error"]["outcome"], "unknown");
+    let response = bazaar.post_keyed("k1", BUY_3).await;
+    response.assert_error(503, "no_leader", NO_LEADER);
+    assert_eq!((response.header("retry-after"), response.header("idempotency-key")), ("1", "k1"));
+    assert_eq!(response.json()["error"]["outcome"], "unknown");
     let not_ready = || async { Some(bazaar.get("/readyz?trading=true").await).filter(|ready| ready.status == 503) };
     assert_eq!(
         bazaar_test_support::wait_until("the frontend is not ready", not_ready).await.unwrap().kind(),
@@ -130,12 +130,12 @@ async fn without_a_leader_a_trade_fails_at_its_deadline() {
 #[tokio::test]
 async fn a_trade_that_may_have_been_executed_fails_with_an_unknown_outcome() {
     let bazaar = bazaar().await;
-    bazaar.shared.world().lost_answers = usize::MAX;
-    let answer = bazaar.impatient_frontend().await.post_keyed("k1", BUY_3).await;
-    answer.assert_error(504, "outcome_unknown", "outcome unknown: ");
-    assert_eq!(answer.json()["error"]["outcome"], "unknown");
+    bazaar.shared.world().lost_responses = usize::MAX;
+    let response = bazaar.impatient_frontend().await.post_keyed("k1", BUY_3).await;
+    response.assert_error(504, "outcome_unknown", "outcome unknown: ");
+    assert_eq!(response.json()["error"]["outcome"], "unknown");
     bazaar.until("the trade", |world| !world.orders.is_empty()).await;
-    bazaar.shared.world().lost_answers = 0;
+    bazaar.shared.world().lost_responses = 0;
     let again = bazaar.post_keyed("k1", BUY_3).await;
     assert_eq!((again.status, again.header("idempotency-replayed")), (200, "true"));
     assert_eq!(bazaar.shared.world().orders.len(), 1);
@@ -146,10 +146,10 @@ async fn too_many_waiting_trades_are_rejected_as_overloaded() {
     let bazaar = bazaar_with("queued_trades_max = 2").await;
     let batch = r#"{"orders":[{"key":"a","name":"BoarCo","type":"buy","quantity":1},
         {"key":"b","name":"BoarCo","type":"buy","quantity":1},{"key":"c","name":"BoarCo","type":"buy","quantity":1}]}"#;
-    let answer = bazaar.post("/orders/batch", batch).await;
-    answer.assert_error(503, "overloaded", QUEUE_IS_FULL);
-    assert_eq!(answer.header("retry-after"), "1");
-    assert_eq!(answer.json()["error"]["outcome"], "unknown");
+    let response = bazaar.post("/orders/batch", batch).await;
+    response.assert_error(503, "overloaded", QUEUE_IS_FULL);
+    assert_eq!(response.header("retry-after"), "1");
+    assert_eq!(response.json()["error"]["outcome"], "unknown");
     assert_eq!(bazaar.post("/orders", BUY_3).await.status, 200);
 }
 
@@ -158,7 +158,7 @@ async fn a_trade_is_executed_after_its_client_has_disconnected() {
     let bazaar = bazaar().await;
     bazaar.shared.world().is_overloaded = true;
     tokio::select! {
-        answer = bazaar.post("/orders", BUY_3) => panic!("{}", answer.text),
+        response = bazaar.post("/orders", BUY_3) => panic!("{}", response.text),
         () = bazaar.until("the first attempt", |world| !world.refused_keys.is_empty()) => {}
     }
     // Dropping the request closed its connection. The frontend sees that before it sees this new connection.
@@ -168,7 +168,7 @@ async fn a_trade_is_executed_after_its_client_has_disconnected() {
 }
 
 #[tokio::test]
-async fn a_batch_has_one_answer_per_trade_in_order() {
+async fn a_batch_has_one_response_per_trade_in_order() {
     let bazaar = bazaar().await;
     let batch = r#"{"orders":[
         {"key":"a","name":"GameStart","type":"buy","quantity":3},
@@ -176,9 +176,9 @@ async fn a_batch_has_one_answer_per_trade_in_order() {
         {"key":"a","name":"GameStart","type":"buy","quantity":3},
         {"key":"a","name":"GameStart","type":"sell","quantity":3},
         {"key":"c","name":"BoarCo","type":"sell","quantity":1}]}"#;
-    let answer = bazaar.post("/orders/batch", batch).await;
-    assert_eq!(answer.status, 200);
-    let data = answer.json()["data"].clone();
+    let response = bazaar.post("/orders/batch", batch).await;
+    assert_eq!(response.status, 200);
+    let data = response.json()["data"].clone();
     assert_eq!(data[0], json!({"transaction_number": 1, "stock_version": 2}));
     assert_eq!(data[1]["error"]["kind"], "insufficient_quantity");
     assert_eq!(data[2], data[0]);
@@ -188,14 +188,14 @@ async fn a_batch_has_one_answer_per_trade_in_order() {
 }
 
 #[tokio::test]
-async fn every_trade_of_the_largest_batch_is_executed_and_answered_in_order() {
+async fn every_trade_of_the_largest_batch_is_executed_and_acknowledged_in_order() {
     let bazaar = bazaar().await;
     let numbers = 1..=BATCH_TRADES_MAX;
     let sell = |number| json!({"key": format!("k{number}"), "name": "BoarCo", "type": "sell", "quantity": number});
     let request = bazaar.post_to("/orders/batch").json(&json!({"orders": Vec::from_iter(numbers.clone().map(sell))}));
-    let answer: Value = request.send().await.unwrap().json().await.unwrap();
+    let response: Value = request.send().await.unwrap().json().await.unwrap();
     let receipt = |number| json!({"transaction_number": number, "stock_version": number + 1});
-    assert_eq!(answer, json!({"data": Vec::from_iter(numbers.clone().map(receipt))}));
+    assert_eq!(response, json!({"data": Vec::from_iter(numbers.clone().map(receipt))}));
     assert!(bazaar.shared.world().orders.iter().map(|order| order.quantity.get() as usize).eq(numbers));
 }
 
@@ -219,8 +219,8 @@ async fn a_batch_with_a_malformed_trade_is_rejected() {
 async fn errors_are_problem_details_on_request() {
     let bazaar = bazaar().await;
     let request = bazaar.post_to("/orders").header("accept", "application/problem+json").header("idempotency-key", "k");
-    let answer = send(request.body(r#"{"name":"MenhirCo","type":"buy","quantity":1}"#)).await;
-    assert_eq!((answer.status, answer.header("content-type")), (409, "application/problem+json"));
-    assert_eq!((answer.json()["status"].clone(), answer.header("idempotency-key")), (json!(409), "k"));
-    assert_eq!(answer.json()["kind"], "insufficient_quantity");
+    let response = send(request.body(r#"{"name":"MenhirCo","type":"buy","quantity":1}"#)).await;
+    assert_eq!((response.status, response.header("content-type")), (409, "application/problem+json"));
+    assert_eq!((response.json()["status"].clone(), response.header("idempotency-key")), (json!(409), "k"));
+    assert_eq!(response.json()["kind"], "insufficient_quantity");
 }

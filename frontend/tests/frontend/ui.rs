@@ -8,23 +8,23 @@ use reqwest::Response;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::fakes::{Answer, Bazaar, CROSS_SITE, NO_PATH, bazaar, bazaar_of, bazaar_with, send};
+use crate::fakes::{Bazaar, CROSS_SITE, NO_PATH, TestResponse, bazaar, bazaar_of, bazaar_with, send};
 
 pub(crate) const TOKEN: &str = "0123456789abcdef0123456789abcdef";
 
 struct Stream {
-    answer: Response,
+    response: Response,
     unread: Vec<u8>,
 }
 
 impl Stream {
     async fn open(bazaar: &Bazaar) -> Self {
-        let answer = bazaar.client.get(format!("http://{}/ui/events", bazaar.public)).send().await.unwrap();
+        let response = bazaar.client.get(format!("http://{}/ui/events", bazaar.public)).send().await.unwrap();
         assert_eq!(
-            (answer.status().as_u16(), &answer.headers()["content-type"]),
+            (response.status().as_u16(), &response.headers()["content-type"]),
             (200, &"text/event-stream".parse().unwrap())
         );
-        Self { answer, unread: Vec::new() }
+        Self { response, unread: Vec::new() }
     }
 
     /// The next message, or `None` at the end of the stream.
@@ -36,7 +36,7 @@ impl Stream {
                     return Some(serde_json::from_slice(data).unwrap());
                 }
             }
-            let chunk = tokio::time::timeout(WAIT_MAX, self.answer.chunk()).await.expect("an event in time");
+            let chunk = tokio::time::timeout(WAIT_MAX, self.response.chunk()).await.expect("an event in time");
             // The stream must end cleanly.
             self.unread.extend_from_slice(&chunk.unwrap()?);
         }
@@ -82,9 +82,9 @@ async fn the_dashboard_works_without_scripts_and_allows_no_external_content() {
     for (asset, kind) in
         [("/ui/page.js", "text/javascript; charset=utf-8"), ("/ui/page.css", "text/css; charset=utf-8")]
     {
-        let answer = bazaar.get(asset).await;
+        let response = bazaar.get(asset).await;
         assert_eq!(
-            (answer.status, answer.header("content-type"), answer.header("x-content-type-options")),
+            (response.status, response.header("content-type"), response.header("x-content-type-options")),
             (200, kind, "nosniff")
         );
     }
@@ -192,7 +192,7 @@ pub(crate) fn playground_options() -> (TempDir, Options) {
     (directory, Options { playground: Some(playground), ..Options::default() })
 }
 
-async fn command(bazaar: &Bazaar, token: &str, origin: &str, body: Value) -> Answer {
+async fn command(bazaar: &Bazaar, token: &str, origin: &str, body: Value) -> TestResponse {
     let request = bazaar.post_to("/ui/control").header("X-Playground-Token", token).header("Origin", origin);
     send(request.json(&body)).await
 }

@@ -9,7 +9,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use crate::{
-    catalog_sync::lease::{Release, read_may_be_answered},
+    catalog_sync::lease::{Release, read_may_be_served},
     state_machine::ReplicatedState,
 };
 
@@ -158,7 +158,7 @@ impl Gate {
                 // A replica that no longer leads does not publish, so the release might never come.
                 return Err(LeadershipLost);
             }
-            if read_may_be_answered(index, self.released()) {
+            if read_may_be_served(index, self.released()) {
                 return Ok(());
             }
             // Three things release an index: a report from the catalog, applying it here, and the end of a lease.

@@ -175,7 +175,7 @@ impl Release {
 
 /// Whether a read that shows the entries up to `index` may be served. Like a trade, it must wait for their release
 /// (R5), or a client could see an order and then the quantity from before it.
-pub fn read_may_be_answered(index: u64, released: u64) -> bool {
+pub fn read_may_be_served(index: u64, released: u64) -> bool {
     index <= released
 }
 

@@ -136,11 +136,11 @@ enum TradesRequest {
 #[expect(dead_code, reason = "only a schema")]
 enum TradesResponse {
     One(Data<TradeReceipt>),
-    Batch(BatchAnswerList),
+    Batch(BatchResultList),
 }
 
 #[derive(Serialize, ToSchema)]
-struct BatchAnswerList {
+struct BatchResultList {
     data: Vec<BatchResult>,
 }
 
@@ -169,7 +169,7 @@ struct BatchAnswerList {
 )]
 async fn submit_trades(State(node): Shared, request: Request) -> Response {
     let may_be_retry = may_have_client_key(&request);
-    match answer_trades(&node, request).await {
+    match serve_trades(&node, request).await {
         Ok(response) => response,
         // If the client chose the key, an earlier request with that key may have succeeded. So the error must not claim
         // that the trade did not happen.
@@ -180,7 +180,7 @@ async fn submit_trades(State(node): Shared, request: Request) -> Response {
 
 /// Reads a request with one trade or a batch, and submits it. An error means that no decision is known. A trade that
 /// the shop rejects is not an error here, but part of the response.
-async fn answer_trades(node: &Arc<Node>, request: Request) -> Result<Response, ApiFailure> {
+async fn serve_trades(node: &Arc<Node>, request: Request) -> Result<Response, ApiFailure> {
     let request_headers = request.headers().clone();
     check_cluster(node, &request_headers).map_err(|error| error.with_outcome(CommitStatus::NotApplied))?;
     let Payload(body) = <Payload<INTERNAL_BODY_BYTES_MAX> as FromRequest<()>>::from_request(request, &()).await?;
@@ -211,9 +211,9 @@ async fn submit_json(node: &Arc<Node>, request_headers: &HeaderMap, body: &[u8])
             check_versions(node, named_cluster(request_headers)?.as_deref())?;
         }
         let submitted = submit(node, orders.into_iter().map(|body| Operation::Trade(body.into())).collect()).await?;
-        let answers: Vec<BatchResult> =
+        let batch_results: Vec<BatchResult> =
             submitted.decisions.iter().map(|decision| trade_result(decision).into()).collect();
-        return Ok(JsonResponse(Data { data: answers }).into_response());
+        return Ok(JsonResponse(Data { data: batch_results }).into_response());
     }
     let trade: TradeBody = parse_object(body)?;
     let version = required_version(request_headers)?;

@@ -100,7 +100,7 @@ async fn pages_of_orders_have_every_order_once() {
 }
 
 #[tokio::test]
-async fn the_largest_calls_are_answered_in_full_and_larger_ones_are_refused() {
+async fn the_largest_calls_are_served_in_full_and_larger_ones_are_refused() {
     let cluster = Cluster::start(0).await;
     cluster.release(u64::MAX);
     let link = link(&cluster, Identity::Frontend).await;
@@ -129,7 +129,7 @@ async fn the_largest_calls_are_answered_in_full_and_larger_ones_are_refused() {
 }
 
 #[tokio::test]
-async fn calls_beyond_the_limit_of_a_link_wait_and_are_answered_later() {
+async fn calls_beyond_the_limit_of_a_link_wait_and_are_served_later() {
     let cluster = Cluster::start(0).await;
     let link = link(&cluster, Identity::Frontend).await;
     let most = CALLS_IN_FLIGHT_MAX as u64;

@@ -135,8 +135,8 @@ mod tests {
         let start = Instant::now();
         let at = |millis| start + Duration::from_millis(millis);
         let mut followers = Followers::default();
-        let mut update = |answers, millis| {
-            let contacts = followers.update_contacts(&[(SECOND, answers)], at(millis));
+        let mut update = |responds, millis| {
+            let contacts = followers.update_contacts(&[(SECOND, responds)], at(millis));
             (contacts, followers.is_silent(SECOND))
         };
         assert_eq!(update(false, 0), (vec![], false));

@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_grants_nothing_once_it_has_answered_a_successor() {
+    fn a_leader_grants_nothing_once_it_has_acknowledged_a_successor() {
         let mut promises = Promises::new(LeaseConfig::default(), at(0));
         assert!(promises.give_own(1, Duration::from_secs(1), at(2_000)));
         assert_eq!(remaining_ms(&mut promises, 2, 2_100), 1_000);

@@ -39,7 +39,7 @@ use super::{
     messages::{Appended, LinkKind, PeerHello, PeerReply, PeerStatus, ToPeer},
     raft_peer::RaftPeer,
     snapshot_receive::{IncomingRoot, IncomingSnapshot},
-    votes::{Ballot, RecentAnswers},
+    votes::{Ballot, RecentReplies},
 };
 use crate::{
     raft::{
@@ -87,7 +87,7 @@ struct Server<P> {
     /// Why this replica rejects the snapshots of a peer.
     refusals: Problems<RaftId>,
     /// This replica's recent vote responses, so that a duplicate is recorded as an event only once.
-    answers: Mutex<RecentAnswers>,
+    recent_replies: Mutex<RecentReplies>,
     /// The tasks that serve the accepted links, one for each link.
     links: TaskTracker,
     shutdown: CancellationToken,
@@ -109,7 +109,7 @@ pub async fn serve_peers<P: RaftPeer>(listener: Listener, config: PeerServerConf
         incoming,
         on_event,
         refusals: Problems::default(),
-        answers: Mutex::default(),
+        recent_replies: Mutex::default(),
         links: links.clone(),
         shutdown: shutdown.clone(),
     };
@@ -246,7 +246,7 @@ impl<P: RaftPeer> Server<P> {
             self.peers.note_voting();
             self.peer.vote(asked).await.inspect(|_| self.peers.note_voting())?
         };
-        let event = self.answers.lock().note(&request, &response, ballot, Instant::now());
+        let event = self.recent_replies.lock().note(&request, &response, ballot, Instant::now());
         if let Some(event) = event {
             (self.on_event)(response.vote.leader_id.term, event);
         }

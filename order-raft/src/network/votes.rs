@@ -31,7 +31,7 @@ pub(super) enum Ballot {
 
 /// The deduplication key of a response. It omits the numbers in a refusal, because the log keeps growing.
 #[derive(Debug, PartialEq, Eq, Hash)]
-struct Answer {
+struct Reply {
     candidate: ReplicaId,
     term: u64,
     ballot: Ballot,
@@ -42,11 +42,11 @@ struct Answer {
 /// the same pre-vote repeatedly. If each response became an event, these would push all other events out of the
 /// event log.
 #[derive(Debug, Default)]
-pub(super) struct RecentAnswers {
-    given_at: HashMap<Answer, Instant>,
+pub(super) struct RecentReplies {
+    given_at: HashMap<Reply, Instant>,
 }
 
-impl RecentAnswers {
+impl RecentReplies {
     /// Records this replica's `response` to a candidate's `request`, and returns the event that describes it. Returns
     /// `None` if the same response was sent within `DEDUP_WINDOW`.
     pub(super) fn note(
@@ -60,8 +60,8 @@ impl RecentAnswers {
         let term = request.vote.leader_id.term;
         let refusal = refusal(request, response);
         self.given_at.retain(|_, given_at| now - *given_at < DEDUP_WINDOW);
-        let answer = Answer { candidate, term, ballot, refusal: refusal.as_ref().map(discriminant) };
-        if self.given_at.insert(answer, now).is_some() {
+        let reply = Reply { candidate, term, ballot, refusal: refusal.as_ref().map(discriminant) };
+        if self.given_at.insert(reply, now).is_some() {
             return None;
         }
         let is_pre_vote = ballot == Ballot::PreVote;
@@ -118,17 +118,17 @@ mod tests {
             (refused(5, 2, 10), "the request came late, and that replica has already won"),
             (refused(4, 3, 9), "it still considers replica 3 the leader"),
         ] {
-            let event = RecentAnswers::default().note(&request(), &response, Ballot::Vote, Instant::now()).unwrap();
+            let event = RecentReplies::default().note(&request(), &response, Ballot::Vote, Instant::now()).unwrap();
             assert_eq!(event.to_string(), format!("refused replica 2 its vote for term 5: {reason}"));
         }
     }
 
     #[test]
-    fn only_an_answer_of_the_same_ballot_candidate_and_term_is_a_repetition() {
-        let mut answers = RecentAnswers::default();
+    fn only_a_reply_of_the_same_ballot_candidate_and_term_is_a_duplicate() {
+        let mut replies = RecentReplies::default();
         let mut event = |ballot, candidate, term| {
             let vote = Vote::new(term, RaftId::initial(candidate));
-            answers.note(&VoteRequest::new(vote, None), &VoteResponse::new(vote, None, true), ballot, Instant::now())
+            replies.note(&VoteRequest::new(vote, None), &VoteResponse::new(vote, None, true), ballot, Instant::now())
         };
         let voted = |candidate, term, is_pre_vote| Some(EventDetails::Voted { candidate, term, is_pre_vote });
         assert_eq!(event(Ballot::PreVote, 2, 5), voted(2, 5, true));
@@ -140,10 +140,10 @@ mod tests {
 
     #[test]
     fn a_refusal_that_goes_on_is_one_event() {
-        let mut answers = RecentAnswers::default();
+        let mut replies = RecentReplies::default();
         let start = Instant::now();
         let mut is_news = |response, seconds| {
-            answers.note(&request(), &response, Ballot::PreVote, start + Duration::from_secs(seconds)).is_some()
+            replies.note(&request(), &response, Ballot::PreVote, start + Duration::from_secs(seconds)).is_some()
         };
         assert!(is_news(refused(4, 3, 10), 0));
         assert!((1..1_000).all(|second| !is_news(refused(4, 3, 10 + second), second)));

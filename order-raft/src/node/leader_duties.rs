@@ -169,10 +169,10 @@ fn update_followers(node: &Node, report: &RaftMetrics) {
     followers.sample(report.last_log_index.unwrap_or(0), Instant::now());
     let members = report.membership_config.membership().nodes().map(|(id, _)| *id).filter(|id| *id != report.id);
     // A leader that sends no heartbeats gets no replies, and can judge a follower only by its link.
-    let answers =
-        |id| node.answered_recently(report, id) || (!node.sends_heartbeats() && node.peers.get(id).status().is_some());
-    let answers: Vec<(RaftId, bool)> = members.map(|id| (id, answers(id))).collect();
-    let contacts = followers.update_contacts(&answers, Instant::now());
+    let responds =
+        |id| node.responded_recently(report, id) || (!node.sends_heartbeats() && node.peers.get(id).status().is_some());
+    let responds: Vec<(RaftId, bool)> = members.map(|id| (id, responds(id))).collect();
+    let contacts = followers.update_contacts(&responds, Instant::now());
     drop(followers);
     for contact in contacts {
         let event = match contact {

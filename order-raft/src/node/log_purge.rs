@@ -83,7 +83,7 @@ fn is_needed(node: &Node, report: &RaftMetrics, index: u64) -> bool {
         // A follower receiving a snapshot counts even if it seems to have failed. The transfer can starve heartbeats
         // and new connections, and a recorded rejection may belong to an earlier transfer.
         let is_restoring = node.peers.get(id).state().is_restoring();
-        is_restoring || (!has_failed && node.answered_recently(report, id))
+        is_restoring || (!has_failed && node.responded_recently(report, id))
     };
     report.replication.iter().flatten().any(|(id, matched)| may_be_missing(*matched, index) && is_catching_up(*id))
 }

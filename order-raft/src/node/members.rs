@@ -35,7 +35,7 @@ use crate::{
 pub(super) const PROMOTE_LAG_ENTRIES_MAX: u64 = 1_000;
 const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// A voter that takes longer to acknowledge a heartbeat counts as down.
-const VOTER_ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+const VOTER_RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the caller waits for a step. The step continues after that.
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -87,7 +87,7 @@ impl Node {
     /// Why a member is unresponsive or lagging, if this replica leads and knows the reason.
     fn problem(&self, report: &RaftMetrics, member: RaftId) -> Option<String> {
         // The silence is checked only periodically, so the member may have responded since.
-        if self.is_silent(member) && !self.answered_recently(report, member) {
+        if self.is_silent(member) && !self.responded_recently(report, member) {
             return Some(self.why_silent(report, member));
         }
         let is_behind = lag_entries(report, member).is_none_or(|lag| lag > PROMOTE_LAG_ENTRIES_MAX);
@@ -105,7 +105,7 @@ impl Node {
             refusal.or_else(|| {
                 Some(format!("replica {} has not stored the entries from replica {}", member.replica, self.id()))
             })
-        } else if followers.is_silent(member) && !self.answered_recently(report, member) {
+        } else if followers.is_silent(member) && !self.responded_recently(report, member) {
             Some(format!("replica {} is not getting timely responses from replica {}", self.id(), member.replica))
         } else {
             None
@@ -117,7 +117,7 @@ impl Node {
     /// successor.
     pub(crate) fn why_not_working(&self, report: &RaftMetrics, member: RaftId) -> Option<String> {
         let is_own = member == self.raft_id;
-        if !is_own && !self.answered_recently(report, member) {
+        if !is_own && !self.responded_recently(report, member) {
             return Some(self.why_silent(report, member));
         }
         let is_full = if is_own {
@@ -309,7 +309,7 @@ impl Node {
             return Err(conflict(format!("replica {replica} is not a member; add it first")));
         };
         // A small lag alone proves nothing: in an idle cluster, a dead learner does not fall behind.
-        if !self.answered_recently(&report, learner) {
+        if !self.responded_recently(&report, learner) {
             return Err(busy(self.why_silent(&report, learner)));
         }
         match lag_entries(&report, learner) {
@@ -334,12 +334,12 @@ impl Node {
     /// membership. `stopped` is a replica that is about to be stopped, and so does not count as working.
     async fn check_majority(&self, voters: &BTreeSet<RaftId>, stopped: Option<ReplicaId>) -> Result<(), ApiError> {
         let running: Vec<RaftId> = voters.iter().copied().filter(|id| Some(id.replica) != stopped).collect();
-        let answers = join_all(running.iter().map(|id| self.answers_within(VOTER_ANSWER_TIMEOUT, *id))).await;
+        let responses = join_all(running.iter().map(|id| self.responds_within(VOTER_RESPONSE_TIMEOUT, *id))).await;
         let report = self.raft_metrics();
         let mut problems = BTreeMap::new();
-        for (id, has_answered) in running.iter().zip(&answers) {
+        for (id, has_responded) in running.iter().zip(&responses) {
             let problem =
-                if *has_answered { self.why_not_working(&report, *id) } else { Some(self.why_silent(&report, *id)) };
+                if *has_responded { self.why_not_working(&report, *id) } else { Some(self.why_silent(&report, *id)) };
             problems.extend(problem.map(|problem| (*id, problem)));
         }
         let working = running.len() - problems.len();
@@ -351,7 +351,7 @@ impl Node {
         // working voter, as long as a majority responds. The full disks store that change in their reserve.
         let present: BTreeSet<RaftId> = report.membership_config.voter_ids().collect();
         let adds_working_voter = voters.difference(&present).any(|id| !problems.contains_key(id));
-        if adds_working_voter && answers.iter().filter(|has_answered| **has_answered).count() >= quorum {
+        if adds_working_voter && responses.iter().filter(|has_responded| **has_responded).count() >= quorum {
             return Ok(());
         }
         let reasons: String = problems.values().flat_map(|problem| ["; ", problem]).collect();

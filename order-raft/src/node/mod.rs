@@ -379,7 +379,7 @@ impl Node {
     /// Queues `operations` for the proposer, which puts them into a log entry, and waits for their decisions. Fails
     /// immediately, with nothing proposed, if the queue is full or the proposer has stopped.
     async fn propose(&self, operations: Vec<Operation>) -> Result<Submitted, ApiError> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         let submission = Submission { operations, context: RequestContext::current(), reply };
         self.submissions.try_send(submission).map_err(|error| match error {
             TrySendError::Full(_) => overloaded(),
@@ -387,7 +387,7 @@ impl Node {
                 .with_outcome(CommitStatus::NotApplied),
         })?;
         // If the proposer drops the reply channel, the replica is stopping, and the entry may or may not be committed.
-        answer.await.map_err(|_| stopping())?
+        response.await.map_err(|_| stopping())?
     }
 
     /// Like [`Self::read`], for one query.
@@ -444,13 +444,13 @@ impl Node {
         let read = move || -> Result<_, Fault> {
             // The highest log index whose effect any of the results shows.
             let mut shown = 0;
-            let mut answers = Vec::with_capacity(reads.len());
+            let mut responses = Vec::with_capacity(reads.len());
             for read in &reads {
-                let (answer, index) = state.read(read)?;
+                let (response, index) = state.read(read)?;
                 shown = shown.max(index);
-                answers.push(answer);
+                responses.push(response);
             }
-            Ok((answers, shown))
+            Ok((responses, shown))
         };
         // Small reads are fast. A large read, or a wait for the index, could block the runtime thread and with it Raft.
         let result = if is_slow {
@@ -458,12 +458,12 @@ impl Node {
         } else {
             read()
         };
-        let (answers, shown) = result.map_err(|fault| {
+        let (responses, shown) = result.map_err(|fault| {
             tracing::error!(%fault, "cannot read orders");
             ApiError::new(ErrorKind::Internal, "the order store failed; see the replica's log")
         })?;
         self.gate.pass(shown).await.map_err(|LeadershipLost| leadership_lost())?;
-        Ok(answers)
+        Ok(responses)
     }
 
     /// Waits until this replica has applied the log entries up to `index`. There is no timeout.

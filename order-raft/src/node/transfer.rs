@@ -25,7 +25,7 @@ pub(super) const LAG_ENTRIES_MAX: u64 = 1_000;
 /// for network latency and the successor's disk.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(300);
 /// How long the successor may take to acknowledge a heartbeat. Without a response the transfer does not start.
-const ANSWER_TIMEOUT: Duration = Duration::from_millis(300);
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(300);
 /// How long the successor may take to win its election and commit its first entry.
 const TAKE_OVER_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -78,7 +78,7 @@ impl Node {
         // Then prefer the smallest lag, and then the highest id.
         let followers = report.membership_config.voter_ids().filter(|id| *id != self.raft_id);
         let ranked: BTreeSet<_> = followers
-            .filter(|id| self.answered_recently(&report, *id))
+            .filter(|id| self.responded_recently(&report, *id))
             .filter_map(|id| Some((self.is_fit_to_lead(&report, id), Reverse(lag_entries(&report, id)?), id)))
             .collect();
         // The best candidate may have an undetected fault, such as a disk that has just become slow. Without a second
@@ -174,7 +174,7 @@ impl Node {
         // Compute the timeouts now. The successor's disk may become slower, and trades must not wait longer for that.
         let [catch_up_limit, take_over_limit] =
             [CATCH_UP_TIMEOUT, TAKE_OVER_TIMEOUT].map(|work| self.peers.get(to).timeout(work));
-        if !self.answers_within(ANSWER_TIMEOUT, to).await {
+        if !self.responds_within(RESPONSE_TIMEOUT, to).await {
             return Err(ApiError::new(ErrorKind::TransferFailed, self.why_silent(&report, to)));
         }
         if lag_entries(&report, to).is_none_or(|lag| lag > LAG_ENTRIES_MAX) {
@@ -246,7 +246,7 @@ impl Node {
 
     /// Sends a new heartbeat, and returns whether `member` acknowledges it within `limit`, plus an allowance for the
     /// member's network and disk. An earlier response is not enough, because the member may have failed since.
-    pub(crate) async fn answers_within(&self, limit: Duration, member: RaftId) -> bool {
+    pub(crate) async fn responds_within(&self, limit: Duration, member: RaftId) -> bool {
         let asked = Instant::now();
         if member == self.raft_id {
             return true;
@@ -255,8 +255,8 @@ impl Node {
         let peer = self.peers.get(member);
         let term = self.status().term;
         // A delayed reply to an earlier message does not count.
-        let answered = || peer.state().acknowledged(term).is_some_and(|ack| ack.sent >= asked);
-        self.wait_acknowledged(peer.timeout(limit), answered).await
+        let responded = || peer.state().acknowledged(term).is_some_and(|ack| ack.sent >= asked);
+        self.wait_acknowledged(peer.timeout(limit), responded).await
     }
 
     /// Explains to an operator why `member` does not respond to the leader: the last connection error, or else a
@@ -269,7 +269,7 @@ impl Node {
     }
 
     /// Whether a follower responded to the leader within `leader_silence_ms`.
-    pub(crate) fn answered_recently(&self, report: &RaftMetrics, follower: RaftId) -> bool {
+    pub(crate) fn responded_recently(&self, report: &RaftMetrics, follower: RaftId) -> bool {
         let ack = self.peers.get(follower).state().acknowledged(report.current_term);
         ack.is_some_and(|ack| ack.received.elapsed() <= Duration::from_millis(self.config.raft.leader_silence_ms))
     }

@@ -74,7 +74,7 @@ pub enum ProposerEffect {
     /// Propose one entry with the items of these requests, in order.
     Propose { proposal: ProposalKey, requests: Vec<RequestKey> },
     /// Respond with one decision per operation.
-    Answer { request: RequestKey, index: u64, decisions: Vec<Decision> },
+    Respond { request: RequestKey, index: u64, decisions: Vec<Decision> },
     /// Respond that the outcome is unknown.
     Unknown { request: RequestKey },
     /// Respond that too many requests are waiting. Nothing was proposed.
@@ -155,7 +155,7 @@ impl Proposer {
                 }
             }
         }
-        self.answer_released(&mut effects);
+        self.respond_to_released(&mut effects);
         self.propose(&mut effects);
         effects
     }
@@ -174,7 +174,7 @@ impl Proposer {
     }
 
     /// Responds to the requests of all released entries. Each request gets the decisions about its own operations.
-    fn answer_released(&mut self, effects: &mut Vec<ProposerEffect>) {
+    fn respond_to_released(&mut self, effects: &mut Vec<ProposerEffect>) {
         while let Some(first) = self.applied.first_entry()
             && *first.key() <= self.released
         {
@@ -184,7 +184,7 @@ impl Proposer {
                 self.items -= waiting.items;
                 let decisions: Vec<Decision> = decisions.by_ref().take(waiting.operations).collect();
                 assert_eq!(decisions.len(), waiting.operations, "apply makes one decision per operation");
-                effects.push(ProposerEffect::Answer { request: waiting.request, index, decisions });
+                effects.push(ProposerEffect::Respond { request: waiting.request, index, decisions });
             }
         }
     }
@@ -247,11 +247,11 @@ mod tests {
             .collect()
     }
 
-    fn answered(effects: &[ProposerEffect]) -> Vec<(u64, usize)> {
+    fn responded(effects: &[ProposerEffect]) -> Vec<(u64, usize)> {
         effects
             .iter()
             .filter_map(|effect| match effect {
-                ProposerEffect::Answer { request, decisions, .. } => Some((*request, decisions.len())),
+                ProposerEffect::Respond { request, decisions, .. } => Some((*request, decisions.len())),
                 _ => None,
             })
             .collect()
@@ -276,7 +276,7 @@ mod tests {
 
     /// Lease rule R5. A no-op entry still reveals the effects of earlier ones.
     #[test]
-    fn an_answer_waits_for_the_release_of_its_entry_whatever_its_decisions_are() {
+    fn a_response_waits_for_the_release_of_its_entry_whatever_its_decisions_are() {
         let accepted = Outcome::Accepted { number: 1, stock_version: 2 };
         let rejected = Outcome::Rejected(Rejection::StockNotFound);
         let price = Cents::new(1).unwrap();
@@ -298,24 +298,24 @@ mod tests {
             assert_eq!(proposer.step(applied), []);
             assert_eq!(proposer.waits_for(), Some(10));
             assert_eq!(proposer.step(ProposerEvent::Released(9)), []);
-            let answer = ProposerEffect::Answer { request: 1, index: 10, decisions };
-            assert_eq!(proposer.step(ProposerEvent::Released(10)), [answer]);
+            let response = ProposerEffect::Respond { request: 1, index: 10, decisions };
+            assert_eq!(proposer.step(ProposerEvent::Released(10)), [response]);
         }
     }
 
     #[test]
-    fn a_release_answers_all_entries_up_to_it_and_no_later_one() {
+    fn a_release_acknowledges_all_entries_up_to_it_and_no_later_one() {
         let mut proposer = leading();
         for request in 0..3 {
             proposer.step(submit(request, 1));
             proposer.step(applied(request, 10 + request, 1));
         }
-        assert_eq!(answered(&proposer.step(ProposerEvent::Released(11))), [(0, 1), (1, 1)]);
+        assert_eq!(responded(&proposer.step(ProposerEvent::Released(11))), [(0, 1), (1, 1)]);
         assert_eq!(proposer.waits_for(), Some(12));
     }
 
     #[test]
-    fn a_release_of_an_earlier_term_answers_nothing() {
+    fn a_release_of_an_earlier_term_acknowledges_nothing() {
         let mut proposer = leading();
         proposer.step(ProposerEvent::Released(10));
         proposer.step(ProposerEvent::Leading(true));
@@ -340,10 +340,10 @@ mod tests {
         }
         proposer.step(ProposerEvent::Released(u64::MAX));
         let mut entries = Vec::new();
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         while let Some(effect) = effects.pop_front() {
             let ProposerEffect::Propose { proposal, requests } = effect else {
-                answers.push(effect);
+                responses.push(effect);
                 continue;
             };
             let decisions = requests.iter().copied().flat_map(decisions_of).collect();
@@ -355,11 +355,11 @@ mod tests {
         let shared = shared.map(|entry| entry.into_iter().map(|at| full + at).collect());
         assert_eq!(entries, Vec::from_iter((0..full).map(|request| vec![request]).chain(shared)));
         let expected = (0..).zip(entries).flat_map(|(index, requests)| {
-            let answer =
-                move |request| ProposerEffect::Answer { request, index, decisions: decisions_of(request).collect() };
-            requests.into_iter().map(answer)
+            let response =
+                move |request| ProposerEffect::Respond { request, index, decisions: decisions_of(request).collect() };
+            requests.into_iter().map(response)
         });
-        assert_eq!(answers, Vec::from_iter(expected));
+        assert_eq!(responses, Vec::from_iter(expected));
         assert_eq!(proposer.items, 0);
     }
 

@@ -138,7 +138,7 @@ impl ProposerTask {
         for effect in self.proposer.step(event) {
             match effect {
                 ProposerEffect::Propose { proposal, requests } => self.propose(proposal, &requests),
-                ProposerEffect::Answer { request, index, decisions } => {
+                ProposerEffect::Respond { request, index, decisions } => {
                     if let Some(applied) = self.applied_at.remove(&index) {
                         metrics::RELEASE_SECONDS.histogram().record(applied.elapsed());
                     }

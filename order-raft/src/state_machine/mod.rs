@@ -409,7 +409,7 @@ impl ReplicatedState {
     /// error, the replica must stop.
     pub fn apply(&self, entries: &[&Entry]) -> Result<Vec<AppliedCommand>, Fault> {
         let db = self.current_db();
-        let mut answers = Vec::with_capacity(entries.len());
+        let mut responses = Vec::with_capacity(entries.len());
         let mut published = Vec::with_capacity(entries.len());
         let applied;
         {
@@ -424,7 +424,7 @@ impl ReplicatedState {
                 let (decisions, recent) =
                     apply_entry(&mut applier, position, entry).inspect_err(|fault| self.fail(fault.clone()))?;
                 published.extend(recent);
-                answers.push(AppliedCommand { decisions });
+                responses.push(AppliedCommand { decisions });
             }
             let changes = unwritten.insert(applier.changes);
             applied = position.last_applied;
@@ -437,7 +437,7 @@ impl ReplicatedState {
         }
         self.recent.lock().extend(published, index_of(applied));
         self.applied.send_replace(applied);
-        Ok(answers)
+        Ok(responses)
     }
 
     /// Creates a checkpoint for a backup, which is deleted when it is dropped. Returns `None` while another such

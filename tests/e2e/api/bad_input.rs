@@ -19,7 +19,7 @@ use tokio::{
 };
 
 const IDLE_CONNECTIONS: usize = 2_000;
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Mutated requests per listener.
 const MUTATED_REQUESTS: u64 = 200;
 
@@ -71,10 +71,10 @@ async fn malformed_requests_are_rejected_and_change_nothing() -> Result<()> {
     let before = cluster.stock("S1").await?;
     for name in [Name::Frontend(1), Name::Replica(cluster.leader().await?)] {
         for (what, bytes, status, reason) in malformed_requests() {
-            let answer = answers(&address(&cluster, name), &bytes).await?;
-            let (head, body) = answer.split_once("\r\n\r\n").unwrap_or_default();
+            let response = responses(&address(&cluster, name), &bytes).await?;
+            let (head, body) = response.split_once("\r\n\r\n").unwrap_or_default();
             let is_rejected = head.starts_with(&format!("HTTP/1.1 {status} ")) && body.is_empty() == reason.is_empty();
-            ensure!(is_rejected && !body.contains("HTTP/1.1"), "{what} at {name} got: {answer}");
+            ensure!(is_rejected && !body.contains("HTTP/1.1"), "{what} at {name} got: {response}");
             check_reason(body, reason).with_context(|| format!("{what} at {name}"))?;
         }
     }
@@ -110,7 +110,7 @@ fn mutated(rng: &mut StdRng, number: u64) -> Vec<u8> {
 }
 
 /// Sends bytes, half-closes the connection and reads all responses.
-async fn answers(address: &str, bytes: &[u8]) -> Result<String> {
+async fn responses(address: &str, bytes: &[u8]) -> Result<String> {
     let mut stream = TcpStream::connect(address).await?;
     // The service may close the connection before it has read everything.
     let _ = stream.write_all(bytes).await;
@@ -118,7 +118,7 @@ async fn answers(address: &str, bytes: &[u8]) -> Result<String> {
     let mut all = Vec::new();
     let mut part = [0; 4_096];
     while let Ok(count @ 1..) =
-        timeout(ANSWER_TIMEOUT, stream.read(&mut part)).await.context("the connection was not closed")?
+        timeout(RESPONSE_TIMEOUT, stream.read(&mut part)).await.context("the connection was not closed")?
     {
         all.extend_from_slice(&part[..count]);
     }
@@ -134,12 +134,12 @@ async fn randomly_mutated_requests_trade_only_what_was_acknowledged() -> Result<
     for (turn, name) in (0..).zip([Name::Frontend(1), Name::Replica(leader)]) {
         for number in turn * MUTATED_REQUESTS..(turn + 1) * MUTATED_REQUESTS {
             let bytes = mutated(&mut rng, number);
-            let answers = answers(&address(&cluster, name), &bytes).await?;
-            let shown = || format!("{name} {:?} got {answers}", String::from_utf8_lossy(&bytes));
+            let responses = responses(&address(&cluster, name), &bytes).await?;
+            let shown = || format!("{name} {:?} got {responses}", String::from_utf8_lossy(&bytes));
             // On a busy machine the leader may briefly lose its quorum and return 503.
-            let is_fault = |answer: &str| answer.starts_with('5') && !answer.starts_with("503 ");
-            ensure!(!answers.split("HTTP/1.1 ").skip(1).any(is_fault), shown());
-            for receipt in answers.split("\"transaction_number\":").skip(1) {
+            let is_fault = |response: &str| response.starts_with('5') && !response.starts_with("503 ");
+            ensure!(!responses.split("HTTP/1.1 ").skip(1).any(is_fault), shown());
+            for receipt in responses.split("\"transaction_number\":").skip(1) {
                 let digits: String = receipt.chars().take_while(char::is_ascii_digit).collect();
                 acknowledged.insert(digits.parse::<u64>().with_context(shown)?);
             }
@@ -164,9 +164,9 @@ async fn unknown_query_parameters_are_rejected_by_all_routes() -> Result<()> {
         let document = Document::new(description.json().await?);
         for (method, path, _) in document.operations() {
             let url = format!("{listener}{path}?colour=red");
-            let answer = cluster.client().request(method.to_uppercase().parse()?, &url).send().await?;
-            let status = answer.status();
-            let body = answer.text().await?;
+            let response = cluster.client().request(method.to_uppercase().parse()?, &url).send().await?;
+            let status = response.status();
+            let body = response.text().await?;
             ensure!(
                 status == 400 && body.contains("unknown query parameter 'colour'"),
                 "{method} {url}: {status} {body}"
@@ -237,8 +237,8 @@ async fn errors_of_a_batch_name_the_wrong_value() -> Result<()> {
     let cluster = Cluster::start().await?;
     let url = format!("{}/orders", cluster.url_of(Name::Replica(cluster.leader().await?)));
     let order = json!({"key": "k", "name": "S1", "type": "buy", "quantity": 1.5});
-    let answer = cluster.client().post(&url).json(&json!({ "orders": [order] })).send().await?;
-    read_error(answer, ErrorKind::InvalidRequest, "expected a whole number, got 1.5").await?;
+    let response = cluster.client().post(&url).json(&json!({ "orders": [order] })).send().await?;
+    read_error(response, ErrorKind::InvalidRequest, "expected a whole number, got 1.5").await?;
     let order = json!({"key": "k", "name": "S1", "type": "buy", "quantity": 1});
     for (header, value, reason) in
         [("idempotency-key", "", "idempotency key must be"), ("if-match", "\"1\"", "a batch cannot have If-Match")]
@@ -285,8 +285,8 @@ async fn the_raft_listener_serves_no_ordinary_http_request() -> Result<()> {
     let service = address(&cluster, Name::Replica(1));
     let port: u16 = service.rsplit(':').next().context("the address has no port")?.parse()?;
     // The Raft listener uses the next port.
-    let answer = answers(&format!("127.0.0.1:{}", port + 1), b"GET / HTTP/1.1\r\nhost: x\r\n\r\n").await?;
-    ensure!(answer.starts_with("HTTP/1.1 404 ") && answer.contains("path not found"), "{answer}");
+    let response = responses(&format!("127.0.0.1:{}", port + 1), b"GET / HTTP/1.1\r\nhost: x\r\n\r\n").await?;
+    ensure!(response.starts_with("HTTP/1.1 404 ") && response.contains("path not found"), "{response}");
     wait_until("a trade is accepted", || async {
         cluster.trade("k", "S1", "buy", 1).await.ok().filter(|(status, _)| *status == 200)
     })

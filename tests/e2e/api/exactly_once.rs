@@ -11,8 +11,8 @@ const SENT_AT_ONCE: usize = 100;
 #[tokio::test]
 async fn a_key_sent_a_hundred_times_at_once_trades_once() -> Result<()> {
     let cluster = Cluster::start().await?;
-    let answers = try_join_all((0..SENT_AT_ONCE).map(|_| cluster.trade("one-key", "S1", "buy", 3))).await?;
-    same_answers(&answers)?;
+    let responses = try_join_all((0..SENT_AT_ONCE).map(|_| cluster.trade("one-key", "S1", "buy", 3))).await?;
+    same_responses(&responses)?;
     let stock = cluster.stock("S1").await?;
     ensure!(stock["quantity"] == LISTED_QUANTITY - 3 && stock["version"] == 2, "{stock}");
     Ok(())
@@ -30,9 +30,9 @@ async fn a_hundred_keys_in_flight_when_the_leader_is_killed_trade_once_each() ->
         cluster.wait_metric_above(Name::Frontend(1), "bazaar_frontend_gateway_sent_trades_total", 0.0).await?;
         cluster.signal(leader, "KILL")
     };
-    let (answers, killed) = futures::join!(trades, killed);
+    let (responses, killed) = futures::join!(trades, killed);
     killed?;
-    for (status, body) in answers? {
+    for (status, body) in responses? {
         ensure!(status == 200, "{status} {body}");
     }
     let stock = cluster.stock("S2").await?;
@@ -77,22 +77,22 @@ async fn a_key_is_the_same_however_it_is_spelled_and_sent() -> Result<()> {
     let listings = format!("{}/admin/stocks", cluster.url_of(Name::Catalog));
     for spelling in ["\"#\"", "#", "#  ", " #", " \" #\" "] {
         let key = spelling.replace('#', "cart 7/a");
-        let (_, answer) = cluster.trade(&key, "S1", "buy", 1).await?;
-        ensure!(answer["data"]["number"] == 1 && answer["data"]["key"] == "cart 7/a", "{key:?}: {answer}");
+        let (_, response) = cluster.trade(&key, "S1", "buy", 1).await?;
+        ensure!(response["data"]["number"] == 1 && response["data"]["key"] == "cart 7/a", "{key:?}: {response}");
         for url in [&batches, &leader] {
-            let answer = post(&cluster, url, None, &batch_of(&key)).await?;
-            ensure!(answer["data"][0]["transaction_number"] == 1, "{key:?} at {url}: {answer}");
+            let response = post(&cluster, url, None, &batch_of(&key)).await?;
+            ensure!(response["data"][0]["transaction_number"] == 1, "{key:?} at {url}: {response}");
         }
         cluster.run_bazaar("order", &["order", "--key", &key]).await?;
         let restock = json!({"key": spelling, "name": "S2", "action": "restock", "quantity": 1});
         for header in [None, Some("\"#\"")] {
-            let answer = post(&cluster, &listings, header, &restock).await?;
-            ensure!(answer["data"]["stock_version"] == 2, "{spelling:?}: {answer}");
+            let response = post(&cluster, &listings, header, &restock).await?;
+            ensure!(response["data"]["stock_version"] == 2, "{spelling:?}: {response}");
         }
     }
     for key in ["..", &"k".repeat(255)] {
         let quoted = cluster.trade(&format!("\"{key}\""), "S1", "buy", 1).await?;
-        same_answers(&[quoted, cluster.trade(key, "S1", "buy", 1).await?])?;
+        same_responses(&[quoted, cluster.trade(key, "S1", "buy", 1).await?])?;
         cluster.run_bazaar("order", &["order", "--key", key]).await?;
     }
     Ok(())
@@ -104,17 +104,17 @@ async fn a_follower_does_not_deny_a_trade_that_has_happened() -> Result<()> {
     ensure!(cluster.trade("k", "S1", "buy", 1).await?.0 == 200);
     let url = format!("{}/orders", cluster.url_of(Name::Replica(cluster.follower().await?)));
     for (key, body) in [(Some("k"), json!({"name": "S1", "type": "buy", "quantity": 1})), (None, batch_of("k"))] {
-        let answer = post(&cluster, &url, key, &body).await?;
-        ensure!(answer["error"]["kind"] == "not_leader" && answer["error"]["outcome"] == "unknown", "{answer}");
+        let response = post(&cluster, &url, key, &body).await?;
+        ensure!(response["error"]["kind"] == "not_leader" && response["error"]["outcome"] == "unknown", "{response}");
     }
     Ok(())
 }
 
-fn same_answers(answers: &[(reqwest::StatusCode, Value)]) -> Result<()> {
-    let (status, body) = &answers[0];
+fn same_responses(responses: &[(reqwest::StatusCode, Value)]) -> Result<()> {
+    let (status, body) = &responses[0];
     ensure!(*status == 200, "{status} {body}");
-    for answer in answers {
-        ensure!(answer == &answers[0], "one key got two answers: {answer:?} and {:?}", answers[0]);
+    for response in responses {
+        ensure!(response == &responses[0], "one key got two answers: {response:?} and {:?}", responses[0]);
     }
     Ok(())
 }

@@ -43,8 +43,8 @@ async fn reading_all_stocks_leaves_the_thread_of_heartbeats_and_leases_free() ->
         (Name::Catalog, format!("{}/stocks?consistency=stale", cluster.url_of(Name::Catalog))),
     ] {
         let count_stocks = async |_| -> Result<usize> {
-            let answer = cluster.client().get(&url).send().await?.error_for_status()?;
-            Ok(answer.text().await?.matches("\"name\"").count())
+            let response = cluster.client().get(&url).send().await?.error_for_status()?;
+            Ok(response.text().await?.matches("\"name\"").count())
         };
         let pid = cluster.process(name)?.id();
         let before = user_ticks(pid)?;
@@ -72,8 +72,8 @@ async fn a_stock_with_a_full_volume_can_be_traded() -> Result<()> {
         let request = cluster.client().post(format!("{}/orders/batch", cluster.url()));
         request.json(&json!({ "orders": orders })).send().await?.error_for_status()?;
     }
-    let (status, answer) = cluster.trade("later", "S1", "buy", 1).await?;
-    ensure!(status == 200, "{answer}");
+    let (status, response) = cluster.trade("later", "S1", "buy", 1).await?;
+    ensure!(status == 200, "{response}");
     ensure!(cluster.stock("S1").await?["trade_volume"] == STOCK_QUANTITY_MAX, "the volume is not at its maximum");
     cluster.check(None).await.map(drop)
 }

@@ -21,8 +21,8 @@ async fn trade(cluster: &Cluster, part: &str) -> Result<()> {
             for number in 0..TRADES {
                 let body = serde_json::json!({"name": format!("S{client}"), "type": "sell", "quantity": 1});
                 let key = format!("{part}/{client}/{number}");
-                let answer = http.post(&url).header("Idempotency-Key", key).json(&body).send().await?;
-                ensure!(answer.status() == 200, "{}", answer.text().await?);
+                let response = http.post(&url).header("Idempotency-Key", key).json(&body).send().await?;
+                ensure!(response.status() == 200, "{}", response.text().await?);
             }
             Ok(())
         });

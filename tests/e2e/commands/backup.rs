@@ -38,8 +38,8 @@ fn text(path: &Path) -> Result<&str> {
 /// Trades one unit of S1 for each key.
 async fn trade(cluster: &Cluster, side: &str, keys: &[&str]) -> Result<()> {
     for key in keys {
-        let (status, answer) = cluster.trade(key, "S1", side, 1).await?;
-        ensure!(status == 200, "{key}: {status} {answer}");
+        let (status, response) = cluster.trade(key, "S1", side, 1).await?;
+        ensure!(status == 200, "{key}: {status} {response}");
     }
     Ok(())
 }
@@ -274,14 +274,14 @@ async fn the_backup_service_keeps_the_newest_backups_with_tls_and_tokens() -> Re
 }
 
 #[tokio::test]
-async fn after_a_recovery_at_other_addresses_every_request_gets_its_first_answer() -> Result<()> {
+async fn after_a_recovery_at_other_addresses_every_request_gets_its_first_response() -> Result<()> {
     let directory = TempDir::new()?;
     let tokens = tokens_file(&directory)?;
     let mut old = Cluster::start_with_tls(1, &tokens).await?;
     old.kill(Name::Replica(old.follower().await?));
     old.run_bazaar("reprice", &["stocks", "reprice", "S1", "2.00", "--token", "boss"]).await?;
     old.run_bazaar("remove", &["stocks", "remove", "S2", "--token", "boss"]).await?;
-    let answers = async |cluster: &Cluster| -> Result<Vec<Value>> {
+    let responses = async |cluster: &Cluster| -> Result<Vec<Value>> {
         let mut requests = Vec::new();
         // Both tokens use the same keys, for different trades.
         for (token, quantity) in [("till", 1), ("shop", 2)] {
@@ -295,13 +295,13 @@ async fn after_a_recovery_at_other_addresses_every_request_gets_its_first_answer
         for path in ["/orders/1", "/orders/2", "/stocks"] {
             requests.push(cluster.client().get(cluster.url() + path).bearer_auth("till"));
         }
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         for request in requests {
-            answers.push(request.send().await?.error_for_status()?.json::<Value>().await?["data"].take());
+            responses.push(request.send().await?.error_for_status()?.json::<Value>().await?["data"].take());
         }
-        Ok(answers)
+        Ok(responses)
     };
-    let before = answers(&old).await?;
+    let before = responses(&old).await?;
     old.kill_all()?;
 
     let mut new = Cluster::start_with_tls(1, &tokens).await?;
@@ -323,7 +323,7 @@ async fn after_a_recovery_at_other_addresses_every_request_gets_its_first_answer
         new.launch(name, false)?;
     }
     new.wait_all_ready().await?;
-    let after = answers(&new).await?;
+    let after = responses(&new).await?;
     ensure!(before == after, "{before:?} became {after:?}");
     Ok(())
 }

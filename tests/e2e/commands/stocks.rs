@@ -70,8 +70,8 @@ async fn a_removed_stock_stays_removed_after_a_restart_and_continues_when_it_is_
     }
     let started = run(cluster.command(&["start"]))?;
     let add = "bazaar stocks add Later --price 5.00 --quantity 7";
-    let advised = add.replace(" --price", &format!(" --config {} --price", cluster.prepared.config().display()));
-    ensure!(started.out.contains(&advised), "{started:?}");
+    let suggested = add.replace(" --price", &format!(" --config {} --price", cluster.prepared.config().display()));
+    ensure!(started.out.contains(&suggested), "{started:?}");
     let log = cluster.data().join("log/catalog.log");
     wait_until("the catalog warns", || async { fs::read_to_string(&log).ok()?.contains(add).then_some(()) }).await?;
     ensure!(!started.out.contains("stocks add NewCo"), "a removed stock is suggested: {started:?}");

@@ -80,11 +80,11 @@ async fn every_page_of_the_tour_fits_a_terminal_of_80_by_24() -> Result<()> {
     let cluster = Local::start()?;
     let mut tour = in_terminal(&bazaar(&cluster, &["tour"]))?;
     let mut keyboard = tour.child.stdin.take().context("the tour has no standard input")?;
-    let mut answered = 0;
+    let mut confirmed = 0;
     while tour.child.try_wait()?.is_none() {
-        if tour.output("out").matches(QUESTION).count() > answered {
+        if tour.output("out").matches(QUESTION).count() > confirmed {
             keyboard.write_all(b"\n")?;
-            answered += 1;
+            confirmed += 1;
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }

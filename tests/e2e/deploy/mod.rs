@@ -163,8 +163,8 @@ impl Project {
         let (address, port) = self.published()?;
         let trade = json!({ "name": "GameStart", "type": "buy", "quantity": 1 });
         let post = self.client.post(format!("http://{address}:{port}/orders")).header("Idempotency-Key", key);
-        let answer = post.json(&trade).send().await?;
-        Ok((answer.status(), answer.json().await?))
+        let response = post.json(&trade).send().await?;
+        Ok((response.status(), response.json().await?))
     }
 
     async fn bought(&self, key: &str) -> Result<u64> {

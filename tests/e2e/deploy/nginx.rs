@@ -54,7 +54,7 @@ async fn start(listen: &str) -> Result<(Cluster, Process)> {
 
 #[tokio::test]
 #[cfg_attr(not(feature = "nginx"), ignore = "needs nginx")]
-async fn behind_nginx_clients_need_a_token_no_answer_is_stale_and_events_arrive_at_once() -> Result<()> {
+async fn behind_nginx_clients_need_a_token_no_response_is_stale_and_events_arrive_at_once() -> Result<()> {
     let ports = Ports::take()?;
     let address = format!("127.0.0.1:{}", ports.get(0));
     let (cluster, _nginx) = start(&format!("{address} ssl")).await?;
@@ -62,8 +62,8 @@ async fn behind_nginx_clients_need_a_token_no_answer_is_stale_and_events_arrive_
     let client = cluster.client();
 
     let get = async |path: &str| -> Result<(u16, Value)> {
-        let answer = client.get(format!("{url}{path}")).send().await?;
-        Ok((answer.status().as_u16(), answer.json().await?))
+        let response = client.get(format!("{url}{path}")).send().await?;
+        Ok((response.status().as_u16(), response.json().await?))
     };
     let quantity = async || Ok::<_, anyhow::Error>(get("/stocks/S1").await?.1["data"]["quantity"].clone());
     ensure!(quantity().await? == LISTED_QUANTITY);

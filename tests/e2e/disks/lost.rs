@@ -217,7 +217,7 @@ async fn a_wiped_voter_cannot_lose_an_acknowledged_order() -> Result<()> {
     cluster.kill(frontend);
     cluster.restart(frontend).await?;
     let (status, again) = cluster.trade("acknowledged", "S1", "buy", 7).await?;
-    let number = |answer: &serde_json::Value| answer["data"]["transaction_number"].as_u64();
+    let number = |response: &serde_json::Value| response["data"]["transaction_number"].as_u64();
     ensure!(status == 200 && number(&again).is_some() && number(&again) == number(&order), "{order} became {again}");
     let (status, body) = cluster.trade("after", "S1", "buy", 1).await?;
     ensure!(status == 200, "{body}");

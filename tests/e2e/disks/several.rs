@@ -227,7 +227,7 @@ async fn replicas_that_all_lose_their_logs_save_their_orders_before_they_stop() 
 }
 
 #[tokio::test]
-async fn a_quorum_that_answers_heartbeats_but_stores_nothing_is_reported_as_unavailable() -> Result<()> {
+async fn a_quorum_that_acknowledges_heartbeats_but_stores_nothing_is_reported_as_unavailable() -> Result<()> {
     let mut cluster = Cluster::start_with(SMALL_SNAPSHOTS).await?;
     cluster.transfer(3).await?;
     cluster.kill(Name::Replica(1));
@@ -247,8 +247,8 @@ async fn a_quorum_that_answers_heartbeats_but_stores_nothing_is_reported_as_unav
         let url = format!("{server}/readyz?trading=true");
         let fails = || async { (cluster.client().get(&url).send().await.ok()?.status() == 503).then_some(()) };
         wait_until(format!("{url} fails"), fails).await?;
-        let (_, answer) = cluster.get(&url).await?;
-        ensure!(answer["error"]["kind"] == "no_quorum", "{answer}");
+        let (_, response) = cluster.get(&url).await?;
+        ensure!(response["error"]["kind"] == "no_quorum", "{response}");
     }
     fs::remove_file(&incoming)?;
     cluster.wait_status("Degraded").await?;

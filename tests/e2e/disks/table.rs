@@ -182,9 +182,9 @@ impl Table {
             if cluster.health(VICTIM).await.is_ok_and(|health| health.is_corrupt()) {
                 return Some(None);
             }
-            let (_, answer) =
+            let (_, response) =
                 timeout(Duration::from_secs(1), cluster.trade("next", "S1", "buy", 1)).await.ok()?.ok()?;
-            answer["data"]["transaction_number"].as_u64().map(Some)
+            response["data"]["transaction_number"].as_u64().map(Some)
         });
         let traded = traded.await?;
         ensure!(!set_aside.join("identity.json").exists(), "the victim gave up its log without a quorum");
@@ -193,10 +193,10 @@ impl Table {
         cluster.wait_status("Healthy").await?;
         // The leader serves the reads, so this checks the victim's own copy.
         cluster.transfer(VICTIM).await?;
-        let (status, answer) = cluster.trade("next", "S1", "buy", 1).await?;
+        let (status, response) = cluster.trade("next", "S1", "buy", 1).await?;
         ensure!(
-            status == 200 && traded.is_none_or(|number| answer["data"]["transaction_number"] == number),
-            "{answer}"
+            status == 200 && traded.is_none_or(|number| response["data"]["transaction_number"] == number),
+            "{response}"
         );
         cluster.check(Some(&self.acknowledged)).await?;
         ensure!(!set_aside.with_file_name("corrupt-2").exists(), "the victim was repaired twice");

@@ -53,9 +53,9 @@ impl Fixture {
 }
 
 async fn lookup(cluster: &Cluster, path: &str) -> Result<(StatusCode, Value, Option<String>)> {
-    let answer = cluster.client().get(format!("{}{path}", cluster.url())).send().await?;
-    let consistency = answer.headers().get("x-consistency").and_then(|value| value.to_str().ok()).map(str::to_owned);
-    Ok((answer.status(), answer.json().await?, consistency))
+    let response = cluster.client().get(format!("{}{path}", cluster.url())).send().await?;
+    let consistency = response.headers().get("x-consistency").and_then(|value| value.to_str().ok()).map(str::to_owned);
+    Ok((response.status(), response.json().await?, consistency))
 }
 
 #[tokio::test]
@@ -238,9 +238,9 @@ async fn changes_of_a_stock_reach_every_cache_before_they_are_acknowledged() -> 
     let cluster = Cluster::start_with_frontends(3, "").await?;
     let admin = format!("{}/admin/stocks", cluster.url_of(Name::Catalog));
     let change = async |body: Value| -> Result<Value> {
-        let answer = cluster.client().post(&admin).json(&body).send().await?;
-        let status = answer.status();
-        let body = answer.json::<Value>().await?;
+        let response = cluster.client().post(&admin).json(&body).send().await?;
+        let status = response.status();
+        let body = response.json::<Value>().await?;
         ensure!(status == StatusCode::OK, "{status} {body}");
         Ok(body["data"].clone())
     };

@@ -20,11 +20,11 @@ async fn check_history(seed: u64) -> Result<()> {
 
 #[tokio::test]
 #[cfg_attr(not(feature = "long"), ignore = "needs --long")]
-async fn no_answer_goes_back_in_time_seed_1() -> Result<()> {
+async fn history_is_linearizable_seed_1() -> Result<()> {
     check_history(1).await
 }
 
 #[tokio::test]
-async fn no_answer_goes_back_in_time_seed_2() -> Result<()> {
+async fn history_is_linearizable_seed_2() -> Result<()> {
     check_history(2).await
 }

@@ -16,7 +16,7 @@ use reqwest::{RequestBuilder, StatusCode};
 use serde_json::{Value, json};
 
 /// How long a test waits for a response that must not come.
-const NO_ANSWER_AFTER: Duration = Duration::from_secs(3);
+const NO_RESPONSE_AFTER: Duration = Duration::from_secs(3);
 /// These tests allow no unplanned election, so the timeouts exceed any stall on a busy machine. As with the defaults,
 /// an isolated leader still trusts its quorum when its successor is elected.
 const RELAXED_TIMEOUTS: &str = "[raft]\nelection_timeout_ms = 1000\nleader_silence_ms = 1000\n";
@@ -115,11 +115,11 @@ impl Fixture {
 
 /// Sends a request that must be rejected or get no response. Anything else, such as a 404, is an error.
 async fn refused(request: RequestBuilder) -> Result<Option<Value>> {
-    let answer = async { request.timeout(NO_ANSWER_AFTER).send().await?.json::<Value>().await };
-    let body = match answer.await {
+    let response = async { request.timeout(NO_RESPONSE_AFTER).send().await?.json::<Value>().await };
+    let body = match response.await {
         // The test's own link is not cut, so any other failure means that the replica has crashed.
         Err(error) if error.is_timeout() => return Ok(None),
-        answer => answer?,
+        response => response?,
     };
     // Which one depends on how much of the partition the replica has detected.
     let refusals = [ErrorKind::OutcomeUnknown, ErrorKind::NoQuorum, ErrorKind::NoLeader, ErrorKind::NotLeader];
@@ -147,16 +147,16 @@ async fn cut_off_leader(cut: Cut) -> Result<()> {
         Cut::FromAll => network.isolate(leader)?,
     }
     // Once immediately, while it still believes it is the leader, and again later.
-    let mut answers = vec![("directly-1", fixture.check_refusals(old, "directly-1").await?)];
+    let mut responses = vec![("directly-1", fixture.check_refusals(old, "directly-1").await?)];
     let new = fixture.wait_leader_among(&others).await?;
     fixture.frontend.wait_trades().await?;
     fixture.frontend.wait_lookups().await?;
     fixture.catalog.wait_lookups().await?;
-    answers.push(("directly-2", fixture.check_refusals(old, "directly-2").await?));
+    responses.push(("directly-2", fixture.check_refusals(old, "directly-2").await?));
     fixture.heal()?;
     fixture.wait_follower(old, new).await?;
     // A trade reported as "not applied" must not exist. Any other may exist, and a retry must not trade again.
-    for (key, body) in answers {
+    for (key, body) in responses {
         let (status, found) = fixture.cluster.get(&format!("{}/orders/by-key/{key}", fixture.cluster.url())).await?;
         let denied = body.is_some_and(|body| body["error"]["outcome"] == "not_applied");
         ensure!(

@@ -150,9 +150,9 @@ async fn a_wiped_replica_does_not_vote_even_after_another_init() -> Result<()> {
     // With the vote of replica 2, replica 3 would become the leader without the order.
     let url = format!("{}/orders", cluster.url_of(Name::Replica(3)));
     let trade = json!({ "name": "S0", "type": "buy", "quantity": 1 });
-    let answer = cluster.client().post(url).header("Idempotency-Key", "lost").json(&trade).send().await?;
+    let response = cluster.client().post(url).header("Idempotency-Key", "lost").json(&trade).send().await?;
     // Replica 3 may remember a leader from before it was killed.
-    let body: Value = answer.json().await?;
+    let body: Value = response.json().await?;
     ensure!(body["error"]["kind"] == "not_leader" || body["error"]["kind"] == "no_leader", "{body}");
     let (_, found) = cluster.get(&format!("{}/health", cluster.url_of(Name::Replica(3)))).await?;
     ensure!(found["data"]["role"] != "leader" && found["data"]["orders"] == 0, "{found}");

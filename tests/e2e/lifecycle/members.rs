@@ -162,8 +162,8 @@ async fn changes_that_depend_on_a_dead_replica_are_rejected() -> Result<()> {
     cluster.kill(Name::Replica(followers[0]));
     let post = async |path: &str, body: Value| -> Result<(reqwest::StatusCode, Value)> {
         let request = cluster.client().post(format!("{}{path}", cluster.admin_url(leader))).json(&body);
-        let answer = request.send().await?;
-        Ok((answer.status(), answer.json().await?))
+        let response = request.send().await?;
+        Ok((response.status(), response.json().await?))
     };
     let remove = serde_json::json!({ "action": "remove", "id": followers[1] });
     check_error(

@@ -15,8 +15,8 @@ const TRADES: usize = 100;
 
 /// Sends a trade without validating against the API description, which changes with the upgrade.
 async fn trade(cluster: &Cluster, trade: Value) -> Result<(u16, Value)> {
-    let answer = cluster.client().post(format!("{}/orders", cluster.url())).json(&trade).send().await?;
-    Ok((answer.status().as_u16(), answer.json().await?))
+    let response = cluster.client().post(format!("{}/orders", cluster.url())).json(&trade).send().await?;
+    Ok((response.status().as_u16(), response.json().await?))
 }
 
 /// The number of acknowledged orders in a workload's file. The file is created with the first order.
@@ -50,8 +50,8 @@ async fn upgrade(order: [Name; 5]) -> Result<()> {
             (acknowledged(&records) >= before + TRADES).then_some(())
         })
         .await?;
-        let (status, answer) = trade(&cluster, limited.clone()).await?;
-        ensure!(status == 200, "{name} is upgraded, and a limited trade fails: {status} {answer}");
+        let (status, response) = trade(&cluster, limited.clone()).await?;
+        ensure!(status == 200, "{name} is upgraded, and a limited trade fails: {status} {response}");
     }
     wait_until("the cluster has the newest version", || async {
         cluster.health(1).await.ok().filter(|health| health.cluster_version == bazaar_shop::version::NEWEST)

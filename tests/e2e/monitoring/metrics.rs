@@ -205,8 +205,8 @@ const SHOWN_WITH_SECURITY: [&str; 2] = ["bazaar_auth_refusals_total", "bazaar_tl
 
 /// Checks that a process exports exactly the metrics of these tables.
 async fn require_tables(cluster: &Cluster, name: Name, tables: &[Table]) -> Result<()> {
-    let answer = cluster.client().get(cluster.metrics_url(name)).send().await?.error_for_status()?;
-    let text = answer.text().await?;
+    let response = cluster.client().get(cluster.metrics_url(name)).send().await?.error_for_status()?;
+    let text = response.text().await?;
     let mut shown = shown(&text);
     let expected = tables.iter().copied().flatten().filter(|metric| !SHOWN_WITH_SECURITY.contains(&metric.name));
     for metric in expected {

@@ -216,15 +216,15 @@ async fn a_visitor_trades_with_a_quantity_and_reads_the_result_in_words() -> Res
     page.wait_for("the stocks can be bought", "!!document.querySelector('[data-key=S0] [data-action=buy]')").await?;
     page.replace_text("#quantity", "12").await?;
     page.click("[data-key=S0] [data-action=buy]").await?;
-    let answer = "document.querySelector('#trade-result').innerText";
-    page.wait_for("the page shows the order", &format!("{answer} === 'order 1: bought 12 S0 at 15.99'")).await?;
+    let response = "document.querySelector('#trade-result').innerText";
+    page.wait_for("the page shows the order", &format!("{response} === 'order 1: bought 12 S0 at 15.99'")).await?;
     page.wait_for("the stock has fewer left", "document.querySelector('[data-key=S0]').innerText.includes('999,988')")
         .await?;
     let bottom = "document.querySelector('#result').getBoundingClientRect().bottom <= window.innerHeight";
     page.wait_for("the result is in view", bottom).await?;
     page.replace_text("#quantity", "1000000").await?;
     page.click("[data-key=S0] [data-action=buy]").await?;
-    let refused = format!("{answer} === 'insufficient quantity: 999988 available'");
+    let refused = format!("{response} === 'insufficient quantity: 999988 available'");
     page.wait_for("the page shows the error of the API", &refused).await?;
 
     // Without a majority, the trade waits. A second click does not send another.
@@ -235,10 +235,10 @@ async fn a_visitor_trades_with_a_quantity_and_reads_the_result_in_words() -> Res
     let followers = || REPLICAS.into_iter().filter(|id| *id != leader).map(Name::Replica);
     followers().try_for_each(|name| fixture.cluster.signal(name, "STOP"))?;
     page.click("[data-key=S0] [data-action=buy]").await?;
-    page.wait_for("the page shows that the trade waits", &format!("{answer} === 'buying 1 S0 …'")).await?;
+    page.wait_for("the page shows that the trade waits", &format!("{response} === 'buying 1 S0 …'")).await?;
     page.click("[data-key=S0] [data-action=buy]").await?;
     followers().try_for_each(|name| fixture.cluster.signal(name, "CONT"))?;
-    page.wait_for("the trade is answered", &format!("{answer} === 'order 2: bought 1 S0 at 15.99'")).await?;
+    page.wait_for("the trade is answered", &format!("{response} === 'order 2: bought 1 S0 at 15.99'")).await?;
     let orders = fixture.cluster.get(&format!("{}/orders", fixture.cluster.url())).await?.1;
     ensure!(orders["data"].as_array().is_some_and(|orders| orders.len() == 2), "{orders}");
 
@@ -288,7 +288,7 @@ async fn the_page_shows_what_the_token_permits() -> Result<()> {
 async fn the_page_keeps_the_key_of_an_undecided_trade() -> Result<()> {
     const BUY: &str = "[data-key=S0] [data-action=buy]";
     /// The next trade is applied, but its response is lost.
-    const LOSE_ANSWER: &str = "((real) => { window.fetch = async (path, options) => {
+    const LOSE_RESPONSE: &str = "((real) => { window.fetch = async (path, options) => {
         const answer = await real(path, options);
         if (path !== '/orders') return answer;
         window.fetch = real;
@@ -312,7 +312,7 @@ async fn the_page_keeps_the_key_of_an_undecided_trade() -> Result<()> {
         page.wait_for("the buttons are visible", "!!document.querySelector('[data-action=buy]')?.offsetParent").await
     };
     reopen("till").await?;
-    page.eval(LOSE_ANSWER).await?;
+    page.eval(LOSE_RESPONSE).await?;
     page.click(BUY).await?;
     says("outcome of buying 1 S0 unknown (key ").await?;
     page.click("[data-key=S1] [data-action=buy]").await?;
@@ -330,7 +330,7 @@ async fn the_page_keeps_the_key_of_an_undecided_trade() -> Result<()> {
     page.click(BUY).await?;
     says("order 1: bought").await?;
 
-    page.eval(LOSE_ANSWER).await?;
+    page.eval(LOSE_RESPONSE).await?;
     page.click(BUY).await?;
     says("unknown").await?;
     page.click("#trade-forget").await?;

@@ -10,8 +10,8 @@ use bazaar_protocol::ErrorKind;
 use reqwest::StatusCode;
 
 async fn probe(cluster: &Cluster, url: &str) -> Result<(StatusCode, String)> {
-    let answer = cluster.client().get(url).send().await.with_context(|| format!("cannot get {url}"))?;
-    Ok((answer.status(), answer.text().await?))
+    let response = cluster.client().get(url).send().await.with_context(|| format!("cannot get {url}"))?;
+    Ok((response.status(), response.text().await?))
 }
 
 #[tokio::test]

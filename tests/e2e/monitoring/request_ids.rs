@@ -27,9 +27,9 @@ async fn wait_line(cluster: &Cluster, name: Name, id: &str, message: &str) -> Re
 async fn trade(cluster: &Cluster, id: &str) -> Result<StatusCode> {
     let body = json!({ "name": "S1", "type": "buy", "quantity": 1 });
     let request = cluster.client().post(format!("{}/orders", cluster.url())).header("X-Request-Id", id).json(&body);
-    let answer = request.send().await?;
-    ensure!(answer.headers().get("x-request-id").is_some_and(|own| own == id), "the answer has another request id");
-    Ok(answer.status())
+    let response = request.send().await?;
+    ensure!(response.headers().get("x-request-id").is_some_and(|own| own == id), "the answer has another request id");
+    Ok(response.status())
 }
 
 #[tokio::test]

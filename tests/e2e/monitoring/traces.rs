@@ -97,8 +97,8 @@ async fn a_trade_is_one_trace_across_three_processes() -> Result<()> {
     trade(&cluster, "untraced", None).await?;
     // The trade invalidates the stock only if a frontend may have cached it.
     wait_until("the frontend has cached the stock", || async {
-        let answer = cluster.client().get(format!("{}/stocks/S1", cluster.url())).send().await.ok()?;
-        (answer.headers().get("x-cache")? == "hit").then_some(())
+        let response = cluster.client().get(format!("{}/stocks/S1", cluster.url())).send().await.ok()?;
+        (response.headers().get("x-cache")? == "hit").then_some(())
     })
     .await?;
     trade(&cluster, "traced", Some(format!("00-{TRACE}-{CLIENT_SPAN}-01"))).await?;

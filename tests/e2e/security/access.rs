@@ -302,9 +302,9 @@ async fn find_routes(cluster: &Cluster, url: &str, source: &str) -> Result<BTree
     add_paths(&project().join("common/protocol/src"), &Regex::new(r#"PATH: &str = "([^"]*)""#)?, &mut paths)?;
     let mut routes = BTreeSet::new();
     for path in paths {
-        let answer = cluster.client().request(Method::TRACE, format!("{url}{path}")).send().await?;
-        let Some(methods) = answer.headers().get("allow") else {
-            read_error(answer, ErrorKind::NotFound, "path not found").await?;
+        let response = cluster.client().request(Method::TRACE, format!("{url}{path}")).send().await?;
+        let Some(methods) = response.headers().get("allow") else {
+            read_error(response, ErrorKind::NotFound, "path not found").await?;
             continue;
         };
         let methods = methods.to_str()?.split(',').filter(|method| *method != "HEAD");
@@ -337,19 +337,19 @@ fn request(route: &str, address: &str, token: Option<&str>, way: Way) -> String 
 async fn exchange(connector: &Connector, address: &str, bytes: &[u8]) -> Result<Vec<u8>> {
     let stream = TcpStream::connect(address).await?;
     stream.set_nodelay(true)?;
-    let mut answer = Vec::with_capacity(4_096);
+    let mut response = Vec::with_capacity(4_096);
     let exchanged = async {
         let mut stream: Stream = connector.to_host(stream, "127.0.0.1").await?;
         stream.write_all(bytes).await?;
         stream.flush().await?;
-        stream.read_buf(&mut answer).await
+        stream.read_buf(&mut response).await
     };
     let _ = timeout(WAIT_MAX, exchanged).await.with_context(|| format!("{address} does not answer"))?;
-    Ok(answer)
+    Ok(response)
 }
 
-fn http_verdict(answer: &[u8]) -> Result<Verdict> {
-    let text = String::from_utf8_lossy(answer);
+fn http_verdict(response: &[u8]) -> Result<Verdict> {
+    let text = String::from_utf8_lossy(response);
     Ok(match text.split(' ').nth(1) {
         None => Verdict::Disconnected,
         Some("400") if text.contains("requires TLS") => Verdict::Disconnected,
@@ -388,9 +388,14 @@ impl Table {
         for (certificate, connector) in self.connectors.clone() {
             for (number, (token, _)) in TOKENS.into_iter().enumerate().take(tokens) {
                 for (route, way) in [(route, Way::Direct), second].into_iter().chain(third) {
-                    let answer = exchange(&connector, address, request(route, address, token, way).as_bytes()).await?;
+                    let response =
+                        exchange(&connector, address, request(route, address, token, way).as_bytes()).await?;
                     let cell = format!("{listener}, {route}, {way:?}, certificate {certificate:?}, token {token:?}");
-                    self.record(&cell, http_verdict(&answer)?, self.settings.expected(rule, certificate, number, way));
+                    self.record(
+                        &cell,
+                        http_verdict(&response)?,
+                        self.settings.expected(rule, certificate, number, way),
+                    );
                 }
             }
         }

@@ -80,10 +80,10 @@ async fn connections_without_the_right_certificate_are_rejected() -> Result<()> 
         let stream = TcpStream::connect(&address).await?;
         let mut stream = anonymous.to_host(stream, "127.0.0.1").await?;
         let _ = stream.write_all(b"GET /health HTTP/1.1\r\nhost: x\r\n\r\n").await;
-        let mut answer = Vec::new();
+        let mut response = Vec::new();
         let read =
-            timeout(CLOSED_MAX, stream.read_to_end(&mut answer)).await.context("the connection was not closed")?;
-        ensure!(answer.is_empty(), "{address}: {}", String::from_utf8_lossy(&answer));
+            timeout(CLOSED_MAX, stream.read_to_end(&mut response)).await.context("the connection was not closed")?;
+        ensure!(response.is_empty(), "{address}: {}", String::from_utf8_lossy(&response));
         check_reason(&format!("{read:?}"), "CertificateRequired")?;
     }
     // A frontend may read the Raft state, but not change members or take the catalog's lease.
@@ -150,11 +150,11 @@ async fn plain_http_is_rejected_on_every_listener() -> Result<()> {
     for address in internal_addresses(&cluster)?.into_iter().chain([public]) {
         let mut stream = TcpStream::connect(&address).await?;
         stream.write_all(b"GET /livez HTTP/1.1\r\nhost: x\r\n\r\n").await?;
-        let mut answer = String::new();
+        let mut response = String::new();
         let read =
-            timeout(CLOSED_MAX, stream.read_to_string(&mut answer)).await.context("the connection was not closed")?;
-        let is_rejected = answer.starts_with("HTTP/1.1 400 ") && answer.contains("use https");
-        ensure!(is_rejected, "{address}: {read:?} {answer}");
+            timeout(CLOSED_MAX, stream.read_to_string(&mut response)).await.context("the connection was not closed")?;
+        let is_rejected = response.starts_with("HTTP/1.1 400 ") && response.contains("use https");
+        ensure!(is_rejected, "{address}: {read:?} {response}");
     }
     Ok(())
 }

@@ -27,9 +27,9 @@ pub fn check_error((status, body): &(StatusCode, Value), kind: ErrorKind, reason
 /// Reads a response and checks it like [`check_error`]. Returns the field `error` of its body.
 pub async fn read_error(response: Response, kind: ErrorKind, reason: &str) -> Result<Value> {
     let url = response.url().clone();
-    let mut answer = (response.status(), response.json().await.with_context(|| format!("{url} sent no JSON"))?);
-    check_error(&answer, kind, reason).with_context(|| format!("in the response from {url}"))?;
-    Ok(answer.1["error"].take())
+    let mut reply = (response.status(), response.json().await.with_context(|| format!("{url} sent no JSON"))?);
+    check_error(&reply, kind, reason).with_context(|| format!("in the response from {url}"))?;
+    Ok(reply.1["error"].take())
 }
 
 /// Sends a request, and checks its response like [`read_error`]. The response must also match the API description.

@@ -23,11 +23,11 @@ macro_rules! goals {
 
 goals! {
     /// a trade was acknowledged after the catalog reported that it exposed it
-    AnsweredByAck,
+    ReleasedByAck,
     /// a trade was acknowledged without the catalog, because no lease was active
-    AnsweredWithoutAck,
+    ReleasedWithoutAck,
     /// a trade was acknowledged before it was exposed, because its announcement was confirmed
-    AnsweredByAnnouncement,
+    ReleasedByAnnouncement,
     /// a lookup was served after waiting for an announced entry
     WaitEnded,
     /// a lookup was served although its stock had been announced again
@@ -35,7 +35,7 @@ goals! {
     /// a lookup was served after waiting for an entry that was lost
     WaitForLostEntryEnded,
     /// a second leader acknowledged a trade
-    AnsweredBySecondLeader,
+    ReleasedBySecondLeader,
     /// the catalog served a lookup
     Served,
     /// the catalog served a lookup after it crashed

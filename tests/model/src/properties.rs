@@ -109,22 +109,22 @@ pub fn observe(state: &mut State, before: &State, record: &mut Record) {
     if state.spent.announcements > 0 {
         release_announced(state, record);
         check_waits(state, record);
-        answer_waiting_lookup(state, record);
+        serve_waiting_lookup(state, record);
     }
     let mut shown_before = before.shown;
     loop {
         let shown = state.shown;
         for replica in 0..state.replicas.len() {
-            answer_trades_and_reads(state, replica, record);
+            serve_trades_and_reads(state, replica, record);
         }
         // A process that did not change gives the same responses as before, unless time or the requirements changed.
         let is_new = shown != shown_before || state.shown != shown || state.spent.ticks != before.spent.ticks;
         if is_new || !state.catalog.is(&before.catalog) {
-            answer_at_catalog(state, record);
+            serve_at_catalog(state, record);
         }
         for frontend in 0..state.frontends.len() {
             if is_new || !state.frontends[frontend].is(&before.frontends[frontend]) {
-                answer_from_cache(state, frontend, record);
+                serve_from_cache(state, frontend, record);
             }
         }
         if state.shown == shown || record.violation.is_some() {
@@ -167,7 +167,7 @@ fn release_announced(state: &mut State, record: &mut Record) {
         };
         let index = known.announcer.covered_through(known.release.catalog_exposed(), known.applied, is_complete);
         if state.replica(replica).release.covered(index) && index > known.own_first {
-            record.goals.add(Goal::AnsweredByAnnouncement);
+            record.goals.add(Goal::ReleasedByAnnouncement);
             record.note(|| format!("{} finds index {index} covered by its announcement", replica_name(replica)));
         }
     }
@@ -186,7 +186,7 @@ fn check_waits(state: &State, record: &mut Record) {
 }
 
 /// Serves the waiting lookup as soon as the catalog allows it. It need not show what clients have seen meanwhile.
-fn answer_waiting_lookup(state: &mut State, record: &mut Record) {
+fn serve_waiting_lookup(state: &mut State, record: &mut Record) {
     let Some(WaitingLookup { stock, entry, shown }) = state.catalog.lookup else { return };
     let mirror = &state.catalog.mirror;
     let reading = mirror.peek(name(stock), Some(entry), state.now(Owner::Catalog));
@@ -206,7 +206,7 @@ fn answer_waiting_lookup(state: &mut State, record: &mut Record) {
     state.catalog().lookup = None;
 }
 
-fn answer_trades_and_reads(state: &mut State, replica: usize, record: &mut Record) {
+fn serve_trades_and_reads(state: &mut State, replica: usize, record: &mut Record) {
     let now = state.now(Owner::Replica(replica));
     let known = &state.replicas[replica];
     let Some(term) = known.release.term() else { return };
@@ -217,13 +217,13 @@ fn answer_trades_and_reads(state: &mut State, replica: usize, record: &mut Recor
     }
     let known = &state.replicas[replica];
     let of_its_term = |(_, entry): &(u64, crate::log::Entry)| entry.term == term;
-    let answered = state.log.range(0, known.released(now)).filter(of_its_term).map(|(index, _)| index).last();
+    let last_released = state.log.range(0, known.released(now)).filter(of_its_term).map(|(index, _)| index).last();
     let readable = known.readable(now);
     let by_ack = known.release.catalog_exposed();
     if confirms && readable >= known.own_first && state.shown.order_index > known.applied {
         record.fail(Violation::MissingOrder { by: replica_name(replica) });
     }
-    for index in [answered.unwrap_or(0), readable] {
+    for index in [last_released.unwrap_or(0), readable] {
         show_order(state, replica, index, by_ack, record);
     }
 }
@@ -243,9 +243,9 @@ fn show_order(state: &mut State, replica: usize, index: u64, by_ack: u64, record
             *shown = log.version(stock, index).max(*shown);
         }
         let is_acked = index <= by_ack;
-        record.goals.add(if is_acked { Goal::AnsweredByAck } else { Goal::AnsweredWithoutAck });
+        record.goals.add(if is_acked { Goal::ReleasedByAck } else { Goal::ReleasedWithoutAck });
         if replica > 0 {
-            record.goals.add(Goal::AnsweredBySecondLeader);
+            record.goals.add(Goal::ReleasedBySecondLeader);
         }
         record.note(|| {
             let why = if is_acked { "the catalog exposed it" } else { "it was covered, or no lease was active" };
@@ -259,7 +259,7 @@ fn show_order(state: &mut State, replica: usize, index: u64, by_ack: u64, record
 }
 
 /// Serves a lookup at a frontend that has no cache, or no lease.
-fn answer_at_catalog(state: &mut State, record: &mut Record) {
+fn serve_at_catalog(state: &mut State, record: &mut Record) {
     let now = state.now(Owner::Catalog);
     let catalog = state.catalog.clone();
     if catalog.mirror.serving(now) != Serving::Yes {
@@ -284,11 +284,11 @@ fn answer_at_catalog(state: &mut State, record: &mut Record) {
 }
 
 /// Looks up each stock in a frontend's cache.
-fn answer_from_cache(state: &mut State, frontend: usize, record: &mut Record) {
+fn serve_from_cache(state: &mut State, frontend: usize, record: &mut Record) {
     let now: MonotonicTime = state.now(Owner::Frontend(frontend));
     for stock in 0..state.stocks() {
-        let Lookup::Hit(answer) = state.frontend(frontend).cache.lookup(&name(stock), now) else { continue };
-        let version = answer.stock.version;
+        let Lookup::Hit(response) = state.frontend(frontend).cache.lookup(&name(stock), now) else { continue };
+        let version = response.stock.version;
         record.goals.add(if version > 1 { Goal::HitNewValue } else { Goal::Hit });
         show_stock(state, &frontend_name(frontend), stock, version, record);
     }

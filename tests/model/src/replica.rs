@@ -8,7 +8,7 @@ use std::{
 use bazaar_order_raft::{
     catalog_sync::{
         announcer::Announcer,
-        lease::{Release, read_may_be_answered},
+        lease::{Release, read_may_be_served},
     },
     network::Promises,
     raft::status::ReplicaStatus,
@@ -175,7 +175,7 @@ impl Replica {
     /// The highest index that a waiting order read may show now.
     pub fn readable(&self, now: MonotonicTime) -> u64 {
         let released = self.released(now);
-        let may_be_read = |index: &u64| read_may_be_answered(*index, released);
+        let may_be_read = |index: &u64| read_may_be_served(*index, released);
         if self.has_confirmed_reads { (0..=self.applied).rev().find(may_be_read).unwrap_or(0) } else { 0 }
     }
 }

@@ -12,12 +12,12 @@ pub struct Scenario {
     pub goals: &'static [Goal],
 }
 
-const BASE: &[Goal] = &[Goal::Served, Goal::ServedNewValue, Goal::AnsweredByAck, Goal::AnsweredWithoutAck];
+const BASE: &[Goal] = &[Goal::Served, Goal::ServedNewValue, Goal::ReleasedByAck, Goal::ReleasedWithoutAck];
 const CACHED: &[Goal] = &[
     Goal::Served,
     Goal::ServedNewValue,
-    Goal::AnsweredByAck,
-    Goal::AnsweredWithoutAck,
+    Goal::ReleasedByAck,
+    Goal::ReleasedWithoutAck,
     Goal::Hit,
     Goal::HitNewValue,
     Goal::FillRefused,
@@ -59,13 +59,13 @@ pub fn all() -> Vec<Scenario> {
             name: "two-leaders",
             about: "two elections; no cache",
             bounds: Bounds { replicas: 2, elections: 2, frontends: 0, trades: vec![0, 0], ticks: 4, ..base() },
-            goals: &[Goal::Served, Goal::AnsweredByAck, Goal::AnsweredBySecondLeader, Goal::DeposedGranted],
+            goals: &[Goal::Served, Goal::ReleasedByAck, Goal::ReleasedBySecondLeader, Goal::DeposedGranted],
         },
         Scenario {
             name: "leader-and-cache",
             about: "an election and a catalog crash, with one cache",
             bounds: Bounds { replicas: 2, elections: 1, crashes: 1, has_older_copies: true, ticks: 3, ..base() },
-            goals: &[Goal::HitNewValue, Goal::AnsweredBySecondLeader, Goal::DeposedGranted, Goal::ServedAfterCrash],
+            goals: &[Goal::HitNewValue, Goal::ReleasedBySecondLeader, Goal::DeposedGranted, Goal::ServedAfterCrash],
         },
         Scenario {
             name: "catalog-crash",
@@ -85,7 +85,7 @@ pub fn all() -> Vec<Scenario> {
                 ticks: 5,
                 ..base()
             },
-            goals: &[Goal::ServedAfterCrash, Goal::AnsweredBySecondLeader, Goal::AnsweredWithoutAck],
+            goals: &[Goal::ServedAfterCrash, Goal::ReleasedBySecondLeader, Goal::ReleasedWithoutAck],
         },
         Scenario {
             name: "two-frontends",
@@ -129,13 +129,13 @@ pub fn all() -> Vec<Scenario> {
                 ticks: 2,
                 ..base()
             },
-            goals: &[Goal::WaitShortened, Goal::AnsweredBySecondLeader, Goal::DeposedGranted],
+            goals: &[Goal::WaitShortened, Goal::ReleasedBySecondLeader, Goal::DeposedGranted],
         },
         Scenario {
             name: "promises-of-two-terms",
             about: "three replicas and two elections, each with a shortened wait",
             bounds: Bounds { has_promises: true, replicas: 3, elections: 2, frontends: 0, ticks: 1, ..base() },
-            goals: &[Goal::WaitShortened, Goal::AnsweredBySecondLeader, Goal::DeposedGranted],
+            goals: &[Goal::WaitShortened, Goal::ReleasedBySecondLeader, Goal::DeposedGranted],
         },
         Scenario {
             name: "prefetches",
@@ -153,7 +153,7 @@ pub fn all() -> Vec<Scenario> {
             name: "announcement",
             about: "a trade is announced while a frontend caches its stock, and leases expire",
             bounds: Bounds { announcements: 1, has_prefetches: true, ttl_ticks: 1, ticks: 2, ..base() },
-            goals: &[Goal::AnsweredByAnnouncement, Goal::Prefetched, Goal::HitNewValue],
+            goals: &[Goal::ReleasedByAnnouncement, Goal::Prefetched, Goal::HitNewValue],
         },
         Scenario {
             name: "busy-stock",
@@ -166,19 +166,19 @@ pub fn all() -> Vec<Scenario> {
                 ticks: 0,
                 ..base()
             },
-            goals: &[Goal::AnsweredByAnnouncement, Goal::WaitEnded, Goal::WaitEndedBeforeNext, Goal::HitNewValue],
+            goals: &[Goal::ReleasedByAnnouncement, Goal::WaitEnded, Goal::WaitEndedBeforeNext, Goal::HitNewValue],
         },
         Scenario {
             name: "wrong-announcements",
             about: "two stocks; an entry changes a different one than was announced, or is not announced; no cache",
             bounds: Bounds { announcements: 2, frontends: 0, stocks: 2, trades: vec![0, 1], ticks: 0, ..base() },
-            goals: &[Goal::AnsweredByAnnouncement, Goal::AnsweredByAck, Goal::ServedNewValue],
+            goals: &[Goal::ReleasedByAnnouncement, Goal::ReleasedByAck, Goal::ServedNewValue],
         },
         Scenario {
             name: "repeated-announcement",
             about: "two stocks; over a new link, the leader announces an entry again with another guess; no cache",
             bounds: Bounds { announcements: 2, closed_links: 1, frontends: 0, stocks: 2, ticks: 0, ..base() },
-            goals: &[Goal::AnsweredByAnnouncement, Goal::AnsweredByAck, Goal::ServedNewValue],
+            goals: &[Goal::ReleasedByAnnouncement, Goal::ReleasedByAck, Goal::ServedNewValue],
         },
         Scenario {
             name: "lost-announcements",
@@ -193,13 +193,13 @@ pub fn all() -> Vec<Scenario> {
                 ticks: 1,
                 ..base()
             },
-            goals: &[Goal::AnsweredByAnnouncement, Goal::WaitForLostEntryEnded, Goal::AnsweredBySecondLeader],
+            goals: &[Goal::ReleasedByAnnouncement, Goal::WaitForLostEntryEnded, Goal::ReleasedBySecondLeader],
         },
         Scenario {
             name: "forgotten-announcement",
             about: "the catalog crashes before or after an announcement",
             bounds: Bounds { announcements: 1, crashes: 1, has_older_copies: true, ttl_ticks: 1, ticks: 1, ..base() },
-            goals: &[Goal::AnsweredByAnnouncement, Goal::ServedAfterCrash, Goal::HitNewValue],
+            goals: &[Goal::ReleasedByAnnouncement, Goal::ServedAfterCrash, Goal::HitNewValue],
         },
         Scenario {
             name: "late-grants",
@@ -211,7 +211,7 @@ pub fn all() -> Vec<Scenario> {
             name: "slow-clock",
             about: "one clock misses one tick; the margin is one tick",
             bounds: Bounds { missed_ticks: 1, margin_percent: 50, ticks: 4, ..base() },
-            goals: &[Goal::Hit, Goal::HitNewValue, Goal::AnsweredWithoutAck],
+            goals: &[Goal::Hit, Goal::HitNewValue, Goal::ReleasedWithoutAck],
         },
         Scenario {
             name: "slow-clock-of-leaders",
@@ -225,7 +225,7 @@ pub fn all() -> Vec<Scenario> {
                 ticks: 5,
                 ..base()
             },
-            goals: &[Goal::AnsweredWithoutAck, Goal::AnsweredBySecondLeader, Goal::DeposedGranted],
+            goals: &[Goal::ReleasedWithoutAck, Goal::ReleasedBySecondLeader, Goal::DeposedGranted],
         },
     ]
 }

@@ -97,9 +97,9 @@ pub fn check(log: &[(u64, Command)], exchanges: &[Exchange]) -> Result<Model> {
     check_indexes_of_lists(&by_arrival)?;
     let mut seen = Seen::default();
     for exchange in by_arrival {
-        let (floor, witness) = seen.at(exchange.began);
+        let (floor, seen_at) = seen.at(exchange.began);
         let index = explain(&replay, exchange, floor).with_context(|| format!("wrong response at {exchange}"))?;
-        let stale = || format!("stale or wrong response at {exchange}\n  log index {floor} was seen at {}", witness());
+        let stale = || format!("stale or wrong response at {exchange}\n  log index {floor} was seen at {}", seen_at());
         seen.add(index.with_context(stale)?, exchange);
     }
     // The order of the log must respect real time too. This also catches a response that shows a write before any
@@ -114,8 +114,8 @@ pub fn check(log: &[(u64, Command)], exchanges: &[Exchange]) -> Result<Model> {
             );
             continue;
         };
-        let (floor, witness) = seen.at(first.began);
-        ensure!(index > floor, "entry {index} is from {first}\n  but log index {floor} was seen at {}", witness());
+        let (floor, seen_at) = seen.at(first.began);
+        ensure!(index > floor, "entry {index} is from {first}\n  but log index {floor} was seen at {}", seen_at());
         // A batch becomes one entry, so no read can show half of it.
         let index_of_batch = replay.outcome(&first.writes[0].0).map(|decided| decided.index);
         ensure!(index_of_batch == Some(index), "entry {index} has only a part of the batch at {first}");
@@ -128,8 +128,8 @@ fn check_indexes_of_lists(by_arrival: &[&Exchange]) -> Result<()> {
     let mut seen = Seen::default();
     for list in by_arrival.iter().filter(|exchange| exchange.url.path() == "/stocks") {
         let Some(index) = list.log_index else { continue };
-        let (floor, witness) = seen.at(list.began);
-        ensure!(index >= floor, "stale X-Log-Index {index} at {list}\n  it was {floor} at {}", witness());
+        let (floor, seen_at) = seen.at(list.began);
+        ensure!(index >= floor, "stale X-Log-Index {index} at {list}\n  it was {floor} at {}", seen_at());
         seen.add(index, list);
     }
     Ok(())

@@ -74,8 +74,8 @@ mod tests {
             let has_older_value = ApiError { stale_available: true, ..error };
             assert!(!shown(has_older_value).contains(message));
         }
-        let advised = ApiError::new(ErrorKind::NoQuorum, "need 2; try again");
-        assert_eq!(shown(advised), format!("need 2; see {}", hint::quoted("status")));
+        let hinted = ApiError::new(ErrorKind::NoQuorum, "need 2; try again");
+        assert_eq!(shown(hinted), format!("need 2; see {}", hint::quoted("status")));
         assert_eq!(shown(ApiError::new(ErrorKind::Internal, "disk failed")), "disk failed");
     }
 

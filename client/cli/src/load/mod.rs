@@ -32,7 +32,7 @@
 //! the end  read order 41        buy 3 GameStart        as acknowledged: correct
 //! ```
 //!
-//! The report then has `stale reads: 1` and `mismatches: 0`, and [`LoadReport::complaint`] makes the command fail.
+//! The report then has `stale reads: 1` and `mismatches: 0`, and [`LoadReport::problem_summary`] makes the command fail.
 //!
 //! # Where to begin
 //!
@@ -226,8 +226,8 @@ impl Load {
         if let (Some(before), Some(now)) = (&self.cluster_id, cluster_id)
             && *before != now
         {
-            let complaint = format!("cluster {before} was replaced by {now} during the run, so its orders are missing");
-            report.problems.insert(0, complaint);
+            let problem = format!("cluster {before} was replaced by {now} during the run, so its orders are missing");
+            report.problems.insert(0, problem);
         }
         Ok(report)
     }

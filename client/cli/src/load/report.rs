@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// How many problems a report describes. Further problems are only counted.
-const COMPLAINTS_MAX: usize = 10;
+const PROBLEMS_MAX: usize = 10;
 /// The bucket width of a [`Timeline`].
 pub const TIMELINE_STEP: Duration = Duration::from_millis(50);
 
@@ -142,9 +142,9 @@ impl LoadReport {
     }
 
     /// Counts a failed request and records the reason.
-    pub(super) fn fail(&mut self, request: Request, complaint: String) {
+    pub(super) fn fail(&mut self, request: Request, problem: String) {
         self.stats_mut(request).failed += 1;
-        self.complain(complaint);
+        self.record_problem(problem);
     }
 
     /// The number of lookups and trades that failed. Failed order reads are counted in [`Self::unverified`].
@@ -152,10 +152,10 @@ impl LoadReport {
         self.lookup.failed + self.trade.failed
     }
 
-    /// Records a problem, unless the report already has [`COMPLAINTS_MAX`] of them.
-    pub(super) fn complain(&mut self, complaint: String) {
-        if self.problems.len() < COMPLAINTS_MAX {
-            self.problems.push(complaint);
+    /// Records a problem, unless the report already has [`PROBLEMS_MAX`] of them.
+    pub(super) fn record_problem(&mut self, problem: String) {
+        if self.problems.len() < PROBLEMS_MAX {
+            self.problems.push(problem);
         }
     }
 
@@ -169,7 +169,7 @@ impl LoadReport {
     }
 
     /// An error message that counts the problems of each kind, or `None` if the load found no problem.
-    pub fn complaint(&self) -> Option<String> {
+    pub fn problem_summary(&self) -> Option<String> {
         let mut parts = Vec::new();
         let mut add = |count: u64, noun: &str| {
             if count > 0 {
@@ -222,8 +222,8 @@ impl Report for LoadReport {
             "\ntrades: {} accepted, {} rejected, {} deduplicated",
             self.accepted, self.rejected, self.replayed
         );
-        for complaint in &self.problems {
-            text += &format!("\n! {complaint}");
+        for problem in &self.problems {
+            text += &format!("\n! {problem}");
         }
         for key in &self.undecided {
             text += &format!("\n! {}", undecided_line(key));
@@ -248,14 +248,14 @@ mod tests {
     #[test]
     fn a_good_run_prints_the_two_lines_that_scripts_search_for() {
         let good = report(|report| report.rejected = 3);
-        assert_eq!(good.complaint(), None);
+        assert_eq!(good.problem_summary(), None);
         let text = good.to_text(false);
         assert!(text.lines().any(|line| line == "stale reads: 0"), "{text}");
         assert!(text.lines().any(|line| line == "mismatches: 0"), "{text}");
     }
 
     #[test]
-    fn every_kind_of_problem_is_a_complaint() {
+    fn every_kind_of_problem_is_reported() {
         let changes: [fn(&mut LoadReport); 6] = [
             |report| report.mismatches = 1,
             |report| report.unverified = 1,
@@ -265,7 +265,7 @@ mod tests {
             |report| report.iterations = 9,
         ];
         for change in changes {
-            assert!(report(change).complaint().is_some());
+            assert!(report(change).problem_summary().is_some());
         }
     }
 
@@ -282,7 +282,7 @@ mod tests {
 
     #[test]
     fn an_interrupted_run_can_be_good() {
-        assert_eq!(report(|report| (report.iterations, report.interrupted) = (4, true)).complaint(), None);
+        assert_eq!(report(|report| (report.iterations, report.interrupted) = (4, true)).problem_summary(), None);
     }
 
     #[test]

@@ -108,7 +108,9 @@ impl Trader {
                 let version = lookup.version;
                 if !self.versions.lookup(name, version) {
                     report.stale_reads += 1;
-                    report.complain(format!("stale lookup: {name} had version {version}, which is older than before"));
+                    report.record_problem(format!(
+                        "stale lookup: {name} had version {version}, which is older than before"
+                    ));
                 }
                 Some(lookup.quantity)
             }
@@ -151,7 +153,7 @@ impl Trader {
                 let record = Record { key, name: body.name, side: body.side, quantity: body.quantity, ..order.into() };
                 if !self.versions.trade(record.name, record.stock_version) {
                     report.stale_reads += 1;
-                    report.complain(format!("stale trade: {record} does not have a higher version than before"));
+                    report.record_problem(format!("stale trade: {record} does not have a higher version than before"));
                 }
                 if let Some(file) = &plan.records
                     && let Err(error) = file.append(&record, cluster_id)
@@ -202,9 +204,9 @@ impl Trader {
                     None
                 }
             };
-            if let Some(complaint) = mismatch {
+            if let Some(problem) = mismatch {
                 report.mismatches += 1;
-                report.complain(complaint);
+                report.record_problem(problem);
             }
         }
     }

@@ -152,7 +152,7 @@ mod tests {
 
     use super::*;
 
-    fn answered(kind: ErrorKind) -> Failure {
+    fn api_failure(kind: ErrorKind) -> Failure {
         Failure::Api(ApiError::new(kind, "for a test"))
     }
 
@@ -167,10 +167,10 @@ mod tests {
     fn a_failed_request_determines_the_code_also_below_a_context() {
         let code = |failure: Failure| Exit::of(&Err::<(), _>(failure).context("what failed").unwrap_err());
         assert_eq!(code(Failure::Refused(String::new())), Exit::Unavailable);
-        assert_eq!(code(answered(ErrorKind::NoQuorum)), Exit::Unavailable);
-        assert_eq!(code(answered(ErrorKind::OutcomeUnknown)), Exit::Unknown);
-        assert_eq!(code(answered(ErrorKind::InsufficientQuantity)), Exit::Refused);
-        assert_eq!(code(answered(ErrorKind::Internal)), Exit::Failed);
+        assert_eq!(code(api_failure(ErrorKind::NoQuorum)), Exit::Unavailable);
+        assert_eq!(code(api_failure(ErrorKind::OutcomeUnknown)), Exit::Unknown);
+        assert_eq!(code(api_failure(ErrorKind::InsufficientQuantity)), Exit::Refused);
+        assert_eq!(code(api_failure(ErrorKind::Internal)), Exit::Failed);
     }
 
     #[test]

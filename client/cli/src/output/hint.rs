@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn advised_commands_select_the_cluster_of_the_user() {
+    fn suggested_commands_select_the_cluster_of_the_user() {
         for (command, expected) in [
             (with_flags("cluster restart 3"), "cluster restart 3 --data D --config C"),
             (with_flags("status"), "status --url U --config C"),

@@ -251,7 +251,7 @@ pub struct Decided {
 /// After a restore, the same version can mean another state (ADR 0016). So a version from another cluster is replaced
 /// by [`NO_VERSION`], which makes the leader reject the change.
 pub async fn execute(leader: &impl Leader, listing: Listing, named: Option<&str>) -> Result<Decided, ApiError> {
-    let submit = async |listing: Listing| Ok(listing_answer(listing.name, leader.submit(listing).await?));
+    let submit = async |listing: Listing| Ok(listing_response(listing.name, leader.submit(listing).await?));
     // Only an update that specifies a version (in `version` or in `since`) needs the cluster check.
     let ListingChange::Update(
         update @ (Update { version: Some(_), .. }
@@ -283,7 +283,7 @@ pub async fn execute(leader: &impl Leader, listing: Listing, named: Option<&str>
 }
 
 /// Converts the leader's decision on a change to the stock `name` to the result for the client.
-fn listing_answer(name: StockName, decision: Decision) -> Decided {
+fn listing_response(name: StockName, decision: Decision) -> Decided {
     let result = match decision.outcome() {
         Some(Outcome::Listed { stock_version, shortfall }) => Ok(ListingReceipt { name, stock_version, shortfall }),
         Some(Outcome::Rejected(rejection)) => Err(rejection.into()),

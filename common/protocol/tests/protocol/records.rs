@@ -101,7 +101,7 @@ fn error_kinds_have_the_same_name_as_in_json() {
 }
 
 #[test]
-fn a_replay_gets_the_same_answer() {
+fn a_replay_gets_the_same_response() {
     let outcome = Outcome::Accepted { number: 7, stock_version: 12 };
     assert_eq!(trade_result(&Decision::Fresh(outcome)), trade_result(&Decision::Replayed(outcome)));
     assert_eq!(trade_result(&Decision::KeyReused).unwrap_err().code, 422);

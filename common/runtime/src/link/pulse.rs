@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn the_round_trip_ignores_a_busy_moment_and_follows_a_lasting_change() {
+    fn the_round_trip_ignores_a_busy_moment_and_follows_a_persistent_change() {
         let mut pulse = Pulse::new(Instant::now());
         let millis = Duration::from_millis;
         pulse.measured(millis(1));

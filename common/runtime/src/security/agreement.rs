@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_lasting_difference_is_a_warning() {
+    fn only_a_persistent_difference_is_a_warning() {
         note(Shared::Tokens, b"new");
         let same = own();
         let start = Instant::now();

@@ -49,10 +49,10 @@ impl Server {
     }
 
     /// Responds to a call on a new connection.
-    async fn call_answered(&self, answer: &[u8]) -> (Result<u64, CallError>, TcpStream) {
+    async fn call_with_response(&self, reply: &[u8]) -> (Result<u64, CallError>, TcpStream) {
         join!(self.call(), async {
             let mut stream = self.accept().await;
-            serve(&mut stream, answer).await;
+            serve(&mut stream, reply).await;
             stream
         })
     }
@@ -71,12 +71,12 @@ async fn read_request(stream: &mut TcpStream) -> String {
     String::from_utf8(request).unwrap()
 }
 
-async fn serve(stream: &mut TcpStream, answer: &[u8]) {
+async fn serve(stream: &mut TcpStream, reply: &[u8]) {
     read_request(stream).await;
-    stream.write_all(answer).await.unwrap();
+    stream.write_all(reply).await.unwrap();
 }
 
-fn answer(status: u16, headers: &str, body: &[u8]) -> Vec<u8> {
+fn reply(status: u16, headers: &str, body: &[u8]) -> Vec<u8> {
     let head = format!("HTTP/1.1 {status} Status\r\n{headers}content-length: {}\r\n\r\n", body.len());
     [head.as_bytes(), body].concat()
 }
@@ -85,9 +85,9 @@ fn answer(status: u16, headers: &str, body: &[u8]) -> Vec<u8> {
 #[tokio::test]
 async fn every_call_opens_a_new_connection() {
     let server = Server::start().await;
-    let success = answer(200, "", b"7");
-    let (first, _still_open) = server.call_answered(&success).await;
-    let (second, _) = server.call_answered(&success).await;
+    let success = reply(200, "", b"7");
+    let (first, _still_open) = server.call_with_response(&success).await;
+    let (second, _) = server.call_with_response(&success).await;
     assert_eq!((first, second), (Ok(7), Ok(7)));
 }
 
@@ -105,31 +105,31 @@ async fn without_a_listener_a_call_is_refused() {
 }
 
 #[tokio::test]
-async fn a_call_without_an_answer_times_out() {
+async fn a_call_without_a_response_times_out() {
     let server = Server::start().await;
     let late = server.caller.post_json::<u64>(&server.url, &(), Duration::from_millis(1)).await;
     assert_eq!(late, Err(CallError::Timeout));
 }
 
 #[tokio::test]
-async fn invalid_answers_are_errors() {
+async fn invalid_responses_are_errors() {
     for (invalid, reason) in [
         (b"nonsense\r\n\r\n".to_vec(), "invalid HTTP version"),
-        (answer(200, "", b"\xff"), "expected value at line 1"),
-        (answer(500, "", b"<html>"), "unexpected response with status 500"),
-        (answer(302, "location: /\r\n", b""), "unexpected response with status 302"),
+        (reply(200, "", b"\xff"), "expected value at line 1"),
+        (reply(500, "", b"<html>"), "unexpected response with status 500"),
+        (reply(302, "location: /\r\n", b""), "unexpected response with status 302"),
     ] {
         let text = String::from_utf8_lossy(&invalid).into_owned();
-        let (result, _) = Server::start().await.call_answered(&invalid).await;
+        let (result, _) = Server::start().await.call_with_response(&invalid).await;
         assert!(matches!(&result, Err(CallError::Broken(why)) if why.contains(reason)), "{text}: {result:?}");
     }
 }
 
 #[tokio::test]
-async fn the_error_in_an_answer_is_returned() {
+async fn the_error_in_a_response_is_returned() {
     let error = ApiError::new(ErrorKind::NotLeader, "replica 3 leads").with_leader(Some(3));
     let body = serde_json::to_vec(&ErrorBody { error: error.clone() }).unwrap();
-    let (result, _) = Server::start().await.call_answered(&answer(421, "", &body)).await;
+    let (result, _) = Server::start().await.call_with_response(&reply(421, "", &body)).await;
     assert!(matches!(result, Err(CallError::Api(found)) if found == error));
 }
 

@@ -55,27 +55,27 @@ async fn until_closed(listening: &Listening, bytes: &[u8]) -> String {
 }
 
 async fn rest_of(stream: &mut TcpStream) -> String {
-    let mut answer = Vec::new();
+    let mut response = Vec::new();
     let mut part = [0; 4_096];
     let reading = async {
         while let Ok(count @ 1..) = stream.read(&mut part).await {
-            answer.extend_from_slice(&part[..count]);
+            response.extend_from_slice(&part[..count]);
         }
     };
     timeout(TIMEOUT, reading).await.expect("the listener closes the connection");
-    String::from_utf8_lossy(&answer).into_owned()
+    String::from_utf8_lossy(&response).into_owned()
 }
 
-fn statuses(answers: &str) -> Vec<&str> {
-    answers.split("HTTP/1.1 ").skip(1).map(|answer| &answer[..3]).collect()
+fn statuses(responses: &str) -> Vec<&str> {
+    responses.split("HTTP/1.1 ").skip(1).map(|response| &response[..3]).collect()
 }
 
 #[tokio::test]
 async fn clients_that_send_an_incomplete_header_are_disconnected() {
     let listening = listening(short()).await;
     for start in ["", "G", "GET /routed HTTP/1.1\r\nhost:", "POST /take HTTP/1.1\r\nhost: x\r\nx-one: 1\r\n"] {
-        let answer = until_closed(&listening, start.as_bytes()).await;
-        assert!(matches!(statuses(&answer)[..], [] | ["408"]), "{start}: {answer}");
+        let response = until_closed(&listening, start.as_bytes()).await;
+        assert!(matches!(statuses(&response)[..], [] | ["408"]), "{start}: {response}");
     }
     for next in ["GET /rou", "\r\n"] {
         let requests = format!("POST /take HTTP/1.1\r\nhost: x\r\ncontent-length: 1\r\n\r\nx{next}");
@@ -143,9 +143,9 @@ async fn large_requests_are_rejected() {
         (post("transfer-encoding: chunked".into(), format!("{:x}\r\n{large}\r\n0\r\n\r\n", large.len())), &["413"]),
     ];
     for (request, wanted) in cases {
-        let answer = until_closed(&listening, request.as_bytes()).await;
-        let [status] = statuses(&answer)[..] else { panic!("{request:.60}: {answer}") };
-        assert!(wanted.contains(&status), "{request:.60}: {answer}");
+        let response = until_closed(&listening, request.as_bytes()).await;
+        let [status] = statuses(&response)[..] else { panic!("{request:.60}: {response}") };
+        assert!(wanted.contains(&status), "{request:.60}: {response}");
     }
 }
 
@@ -159,9 +159,9 @@ async fn a_client_can_send_a_rejected_body_completely_and_reuse_the_connection()
         stream.write_all(head.as_bytes()).await.unwrap();
         stream.write_all(&body).await.unwrap_or_else(|error| panic!("{line}: {error}"));
         stream.write_all(b"GET /routed HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").await.unwrap();
-        let answers = rest_of(&mut stream).await;
-        assert_eq!(statuses(&answers), [wanted, "200"], "{answers}");
-        assert_eq!(answers.matches("connection: close").count(), 1, "only the last answer: {answers}");
+        let responses = rest_of(&mut stream).await;
+        assert_eq!(statuses(&responses), [wanted, "200"], "{responses}");
+        assert_eq!(responses.matches("connection: close").count(), 1, "only the last answer: {responses}");
     }
 }
 
@@ -176,10 +176,10 @@ async fn a_response_announces_that_the_connection_closes_before_the_end_of_the_b
     ] {
         let mut stream = TcpStream::connect(listening.address).await.unwrap();
         stream.write_all(head.as_bytes()).await.unwrap();
-        let mut answer = vec![0; 4_096];
-        let length = timeout(TIMEOUT, stream.read(&mut answer)).await.expect("an answer at once").unwrap();
-        let answer = String::from_utf8_lossy(&answer[..length]).into_owned();
-        assert!(answer.starts_with("HTTP/1.1 413 ") && answer.contains("connection: close"), "{head}{answer}");
+        let mut response = vec![0; 4_096];
+        let length = timeout(TIMEOUT, stream.read(&mut response)).await.expect("an answer at once").unwrap();
+        let response = String::from_utf8_lossy(&response[..length]).into_owned();
+        assert!(response.starts_with("HTTP/1.1 413 ") && response.contains("connection: close"), "{head}{response}");
     }
 }
 
@@ -199,10 +199,10 @@ async fn all_responses_have_headers_for_caches_and_proxies() {
         let mut stream = TcpStream::connect(listening.address).await.unwrap();
         stream.write_all(request.as_bytes()).await.unwrap();
         stream.shutdown().await.unwrap();
-        let answer = rest_of(&mut stream).await;
-        assert_eq!(answer.matches("cache-control: ").count(), 1, "{line}: {answer}");
-        assert!(answer.contains(&format!("cache-control: {wanted}\r\n")), "{line}: {answer}");
-        assert_eq!(answer.contains("x-accel-buffering: no\r\n"), line == "GET /events", "{line}: {answer}");
+        let response = rest_of(&mut stream).await;
+        assert_eq!(response.matches("cache-control: ").count(), 1, "{line}: {response}");
+        assert!(response.contains(&format!("cache-control: {wanted}\r\n")), "{line}: {response}");
+        assert_eq!(response.contains("x-accel-buffering: no\r\n"), line == "GET /events", "{line}: {response}");
     }
 }
 
@@ -230,10 +230,10 @@ async fn a_request_with_an_ambiguous_end_cannot_hide_another() {
     ];
     for (head, wanted, says_why) in heads {
         let request = format!("POST /take HTTP/1.1\r\nhost: x\r\n{head}\r\n0\r\n\r\n{hidden}");
-        let answers = until_closed(&listening, request.as_bytes()).await;
-        assert_eq!(statuses(&answers), [wanted], "{head}: {answers}");
-        assert_eq!(answers.contains("\"kind\":\"invalid_request\""), says_why, "{head}: {answers}");
-        assert_eq!(answers.contains("x-request-id"), says_why || wanted == "200", "{head}: {answers}");
+        let responses = until_closed(&listening, request.as_bytes()).await;
+        assert_eq!(statuses(&responses), [wanted], "{head}: {responses}");
+        assert_eq!(responses.contains("\"kind\":\"invalid_request\""), says_why, "{head}: {responses}");
+        assert_eq!(responses.contains("x-request-id"), says_why || wanted == "200", "{head}: {responses}");
     }
 }
 
@@ -259,10 +259,10 @@ async fn a_request_with_an_ambiguous_host_is_rejected_and_cannot_hide_another() 
         let mut stream = TcpStream::connect(listening.address).await.unwrap();
         stream.write_all(request.as_bytes()).await.unwrap();
         stream.shutdown().await.unwrap();
-        let answers = rest_of(&mut stream).await;
+        let responses = rest_of(&mut stream).await;
         let all = if wanted == "200" { &["200", "200"][..] } else { &[wanted][..] };
-        assert_eq!(statuses(&answers), all, "{hosts}: {answers}");
-        assert_eq!(answers.contains("\"kind\":\"invalid_request\""), wanted == "400", "{answers}");
+        assert_eq!(statuses(&responses), all, "{hosts}: {responses}");
+        assert_eq!(responses.contains("\"kind\":\"invalid_request\""), wanted == "400", "{responses}");
     }
     let older = until_closed(&listening, b"GET /routed HTTP/1.0\r\n\r\n").await;
     assert!(older.starts_with("HTTP/1.0 200 "), "HTTP/1.0 does not require a host: {older}");
@@ -310,8 +310,8 @@ async fn an_address_whose_connections_are_all_busy_is_rejected_and_others_are_se
         stream.read_exact(&mut [0; 8]).await.unwrap();
         busy.push(stream);
     }
-    let answer = until_closed(&listening, b"").await;
-    assert!(answer.starts_with("HTTP/1.1 503 ") && answer.contains("\"kind\":\"overloaded\""), "{answer}");
+    let response = until_closed(&listening, b"").await;
+    assert!(response.starts_with("HTTP/1.1 503 ") && response.contains("\"kind\":\"overloaded\""), "{response}");
     assert_eq!(statuses(&rest_of(&mut connect_from(2, &listening, LAST_REQUEST).await).await), ["200"]);
     busy[0].write_all(b"x").await.unwrap();
     let last = rest_of(&mut busy[0]).await;

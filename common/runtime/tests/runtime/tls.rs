@@ -102,8 +102,8 @@ async fn served_with(directory: &Directory, limits: HttpLimits) -> Served {
 
 async fn get_path(connector: &Connector, served: &Served, path: &str) -> Result<(u16, String), reqwest::Error> {
     let caller = connector.caller();
-    let answer = caller.http().get(caller.url(&served.address, path)).timeout(TIMEOUT).send().await?;
-    Ok((answer.status().as_u16(), answer.text().await?))
+    let response = caller.http().get(caller.url(&served.address, path)).timeout(TIMEOUT).send().await?;
+    Ok((response.status().as_u16(), response.text().await?))
 }
 
 /// Checks that a TLS handshake failed because of a name mismatch in the server certificate.
@@ -184,9 +184,9 @@ async fn plain_http_on_a_listener_with_tls_gets_an_error() {
     let served = served(&directory).await;
     let mut stream = TcpStream::connect(&served.address).await.unwrap();
     stream.write_all(b"GET /look HTTP/1.1\r\nhost: x\r\n\r\n").await.unwrap();
-    let mut answer = String::new();
-    timeout(TIMEOUT, stream.read_to_string(&mut answer)).await.expect("the connection closes").unwrap();
-    assert!(answer.starts_with("HTTP/1.1 400 ") && answer.contains("use https"), "{answer}");
+    let mut response = String::new();
+    timeout(TIMEOUT, stream.read_to_string(&mut response)).await.expect("the connection closes").unwrap();
+    assert!(response.starts_with("HTTP/1.1 400 ") && response.contains("use https"), "{response}");
 }
 
 #[tokio::test]
@@ -198,9 +198,9 @@ async fn clients_that_do_not_complete_the_handshake_are_disconnected() {
     let closed = async |start: &[u8]| {
         let mut stream = TcpStream::connect(&served.address).await.unwrap();
         stream.write_all(start).await.unwrap();
-        let mut answer = Vec::new();
-        let _ = timeout(TIMEOUT, stream.read_to_end(&mut answer)).await.expect("the connection closes");
-        assert!(answer.is_empty(), "{answer:?}");
+        let mut response = Vec::new();
+        let _ = timeout(TIMEOUT, stream.read_to_end(&mut response)).await.expect("the connection closes");
+        assert!(response.is_empty(), "{response:?}");
     };
     tokio::join!(closed(b""), closed(&HANDSHAKE_START[..1]), closed(HANDSHAKE_START));
 }
@@ -237,9 +237,9 @@ async fn a_public_listener_rejects_requests_that_need_a_certificate() {
     tokio::spawn(serve(tls.public(listener), routes, HttpLimits::default(), stop.clone()));
     let _stop = stop.drop_guard();
     let caller = directory.connector(Some(directory.sign("replica-1", &["replica-1.bazaar.internal"]))).caller();
-    let answer = caller.http().get(caller.url(address, "/publish")).timeout(TIMEOUT).send().await.unwrap();
-    assert_eq!(answer.status(), 403);
-    assert!(answer.text().await.unwrap().contains("only processes in this cluster"));
+    let response = caller.http().get(caller.url(address, "/publish")).timeout(TIMEOUT).send().await.unwrap();
+    assert_eq!(response.status(), 403);
+    assert!(response.text().await.unwrap().contains("only processes in this cluster"));
 }
 
 #[tokio::test]

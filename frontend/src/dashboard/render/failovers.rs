@@ -203,13 +203,13 @@ fn advance(picture: &mut Picture, step: &Step, failover: &Failover) {
         Action::QuorumLost if step.at <= failover.elected => forget_old_leader(picture),
         Action::Stood { term } => {
             // Only a response proves that a request has arrived.
-            for answer in &failover.steps {
+            for vote in &failover.steps {
                 if let Action::Voted { candidate, term: asked } | Action::Refused { candidate, term: asked, .. } =
-                    answer.action
+                    vote.action
                     && (candidate, asked) == (replica, term)
-                    && answer.at <= failover.elected
+                    && vote.at <= failover.elected
                 {
-                    send(picture, replica, answer.replica, Kind::Request);
+                    send(picture, replica, vote.replica, Kind::Request);
                 }
             }
             // A timer started this election.
@@ -265,7 +265,7 @@ fn draw(picture: &mut Picture, step: &Step, last_leader: ReplicaId, last_term: u
             picture.frontend = Node::new(Look::Waiting, "no leader");
             picture.route = None;
         }
-        Action::RouteFound { .. } | Action::TradeAnswered => {
+        Action::RouteFound { .. } | Action::TradeAcknowledged => {
             picture.frontend = sending_to(replica);
             picture.route = Some(replica);
         }
@@ -358,7 +358,7 @@ fn explanation(action: &Action) -> &'static str {
         }
         Action::CaughtUp(CaughtUp { entries: 0, .. }) => "Its log already has all that the leader has committed.",
         Action::CaughtUp(_) => "The leader finds the last entry that both logs share, and sends all that follow it.",
-        Action::TradeAnswered => "A trade that is sent again has the same key, so it happens only once.",
+        Action::TradeAcknowledged => "A trade that is sent again has the same key, so it happens only once.",
     }
 }
 

@@ -9,7 +9,7 @@ fn a_trade_that_was_never_sent_fails_as_not_applied() {
     let mut harness = Harness::new();
     let id = harness.trade("a");
     harness.run_to(TRADE_DEADLINE_MS - 1);
-    assert!(!harness.is_answered(id));
+    assert!(!harness.has_response(id));
     harness.run_to(TRADE_DEADLINE_MS);
     let error = harness.error_of(id);
     assert_eq!((error.code, error.kind, error.outcome), (503, ErrorKind::NoQuorum, Some(CommitStatus::NotApplied)));
@@ -31,11 +31,11 @@ fn the_outcome_is_unknown_unless_the_leader_certainly_did_not_execute_the_trade(
     let certain = (ErrorKind::NoQuorum, Some(CommitStatus::NotApplied));
     let unknown = (ErrorKind::OutcomeUnknown, Some(CommitStatus::Unknown));
     assert_eq!(outcome_after(CallError::Refused), certain);
-    assert_eq!(outcome_after(answered(ErrorKind::NotLeader, Some(CommitStatus::NotApplied), None)), certain);
+    assert_eq!(outcome_after(error_response(ErrorKind::NotLeader, Some(CommitStatus::NotApplied), None)), certain);
     assert_eq!(outcome_after(CallError::Timeout), unknown);
     assert_eq!(outcome_after(CallError::Broken("reset".into())), unknown);
-    assert_eq!(outcome_after(answered(ErrorKind::NoQuorum, None, None)), unknown);
-    assert_eq!(outcome_after(answered(ErrorKind::OutcomeUnknown, Some(CommitStatus::Unknown), None)), unknown);
+    assert_eq!(outcome_after(error_response(ErrorKind::NoQuorum, None, None)), unknown);
+    assert_eq!(outcome_after(error_response(ErrorKind::OutcomeUnknown, Some(CommitStatus::Unknown), None)), unknown);
 }
 
 #[test]
@@ -79,10 +79,10 @@ fn a_sent_trade_is_unknown_at_its_deadline_and_the_others_in_its_call_continue()
     harness.run_to(10_000);
     let error = harness.error_of(early);
     assert_eq!((error.code, error.kind, error.outcome), (504, ErrorKind::OutcomeUnknown, Some(CommitStatus::Unknown)));
-    assert!(!harness.is_answered(late));
+    assert!(!harness.has_response(late));
     harness.call_succeeds();
-    assert_eq!(harness.answer_of(late), &Ok(Answer::Trades(vec![accepted(2)])));
-    assert_eq!(harness.answers.len(), 2);
+    assert_eq!(harness.response_of(late), &Ok(Response::Trades(vec![accepted(2)])));
+    assert_eq!(harness.responses.len(), 2);
 }
 
 #[test]
@@ -132,7 +132,7 @@ fn take<T>(from: &mut Vec<T>, oldest: bool) -> Option<T> {
 proptest! {
     /// Random replica and network failures.
     #[test]
-    fn every_request_gets_one_answer_in_time_and_no_executed_trade_is_reported_as_not_applied(
+    fn every_request_gets_one_response_in_time_and_no_executed_trade_is_reported_as_not_applied(
         ops in proptest::collection::vec(op(), 1..120)
     ) {
         let mut harness = Harness::new();
@@ -156,7 +156,7 @@ proptest! {
                     let Some((call, _, request)) = take(&mut harness.calls, oldest) else { continue };
                     let result = match how {
                         0 => Err(CallError::Refused),
-                        1 => Err(answered(ErrorKind::NotLeader, Some(CommitStatus::NotApplied), None)),
+                        1 => Err(error_response(ErrorKind::NotLeader, Some(CommitStatus::NotApplied), None)),
                         2 => { applied.add(&request); Err(CallError::Timeout) }
                         _ => { applied.add(&request); Ok(()) }
                     };
@@ -165,10 +165,10 @@ proptest! {
             }
         }
         harness.run_to(harness.now + TRADE_DEADLINE_MS);
-        let mut answered_ids: Vec<WorkId> = harness.answers.iter().map(|(id, _)| *id).collect();
-        answered_ids.sort_unstable();
-        prop_assert_eq!(answered_ids, keys.keys().copied().collect::<Vec<_>>());
-        for (id, result) in &harness.answers {
+        let mut completed_ids: Vec<WorkId> = harness.responses.iter().map(|(id, _)| *id).collect();
+        completed_ids.sort_unstable();
+        prop_assert_eq!(completed_ids, keys.keys().copied().collect::<Vec<_>>());
+        for (id, result) in &harness.responses {
             let (key, _) = &keys[id];
             if matches!(result, Err(error) if error.outcome == Some(CommitStatus::NotApplied)) {
                 prop_assert!(!applied.0.contains(key), "{} may have been executed", key);

@@ -34,7 +34,7 @@ impl Work {
 }
 
 #[derive(Debug, PartialEq)]
-enum Answer {
+enum Response {
     Trades(Vec<Decision>),
     Reads(Vec<QueryResult>),
 }
@@ -45,14 +45,14 @@ struct Harness {
     now: u64,
     next_work: WorkId,
     calls: Vec<(CallId, ReplicaId, Work)>,
-    answers: Vec<(WorkId, Result<Answer, ApiError>)>,
+    responses: Vec<(WorkId, Result<Response, ApiError>)>,
 }
 
 impl Harness {
     /// No replica is reachable.
     fn new() -> Self {
         let machine = GatewayState::new(std::time::Duration::from_millis(TRADE_DEADLINE_MS));
-        let mut harness = Self { machine, now: 0, next_work: 0, calls: Vec::new(), answers: Vec::new() };
+        let mut harness = Self { machine, now: 0, next_work: 0, calls: Vec::new(), responses: Vec::new() };
         harness.loses_quorum();
         harness
     }
@@ -75,10 +75,10 @@ impl Harness {
                     self.calls.push((call, replica, Work::Reads(items)))
                 }
                 GatewayEffect::Operations(Output::Respond { id, result }) => {
-                    self.answers.push((id, result.map(Answer::Trades)))
+                    self.responses.push((id, result.map(Response::Trades)))
                 }
                 GatewayEffect::Queries(Output::Respond { id, result }) => {
-                    self.answers.push((id, result.map(Answer::Reads)))
+                    self.responses.push((id, result.map(Response::Reads)))
                 }
             }
         }
@@ -137,15 +137,15 @@ impl Harness {
     }
 
     fn error_of(&self, id: WorkId) -> &ApiError {
-        self.answer_of(id).as_ref().unwrap_err()
+        self.response_of(id).as_ref().unwrap_err()
     }
 
-    fn answer_of(&self, id: WorkId) -> &Result<Answer, ApiError> {
-        &self.answers.iter().find(|(answered, _)| *answered == id).expect("it is answered").1
+    fn response_of(&self, id: WorkId) -> &Result<Response, ApiError> {
+        &self.responses.iter().find(|(completed, _)| *completed == id).expect("it is answered").1
     }
 
-    fn is_answered(&self, id: WorkId) -> bool {
-        self.answers.iter().any(|(answered, _)| *answered == id)
+    fn has_response(&self, id: WorkId) -> bool {
+        self.responses.iter().any(|(completed, _)| *completed == id)
     }
 }
 
@@ -181,7 +181,7 @@ fn accepted(number: u64) -> Decision {
     Decision::Ordered { number, stock_version: number + 1, price: Cents::new(1_599).unwrap(), time: Default::default() }
 }
 
-fn answered(kind: ErrorKind, fate: Option<CommitStatus>, leads: Option<ReplicaId>) -> CallError {
+fn error_response(kind: ErrorKind, fate: Option<CommitStatus>, leads: Option<ReplicaId>) -> CallError {
     let mut error = ApiError::new(kind, kind.as_str()).with_leader(leads);
     error.outcome = fate;
     CallError::Api(error)

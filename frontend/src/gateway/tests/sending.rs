@@ -8,7 +8,7 @@ fn a_trade_is_sent_immediately_if_no_call_is_running() {
     let id = harness.trade("k");
     assert_eq!(harness.calls.len(), 1);
     harness.call_succeeds();
-    assert_eq!(harness.answer_of(id), &Ok(Answer::Trades(vec![accepted(1)])));
+    assert_eq!(harness.response_of(id), &Ok(Response::Trades(vec![accepted(1)])));
 }
 
 #[test]
@@ -31,7 +31,7 @@ fn trades_that_arrive_while_two_calls_are_running_share_the_next_one() {
     assert_eq!((harness.keys(0), harness.keys(1)), (vec!["b".to_owned()], vec!["c".to_owned(), "d".to_owned()]));
     harness.call_succeeds();
     harness.call_succeeds();
-    assert_eq!(harness.answer_of(ids[3]), &Ok(Answer::Trades(vec![accepted(2)])));
+    assert_eq!(harness.response_of(ids[3]), &Ok(Response::Trades(vec![accepted(2)])));
 }
 
 #[test]
@@ -47,7 +47,7 @@ fn while_a_large_call_is_running_the_next_one_waits_until_it_is_as_large() {
 }
 
 #[test]
-fn while_a_single_trade_is_under_way_the_next_is_sent_immediately() {
+fn while_a_single_trade_is_in_flight_the_next_is_sent_immediately() {
     let mut harness = Harness::with_leader();
     harness.trade("first");
     harness.trade("alone");
@@ -81,7 +81,7 @@ fn reads_and_trades_do_not_wait_for_each_other() {
     for _ in 0..3 {
         harness.call_succeeds();
     }
-    assert_eq!(harness.answer_of(id), &Ok(Answer::Reads(vec![OrderByNumber(7).encode_output(&None)])));
+    assert_eq!(harness.response_of(id), &Ok(Response::Reads(vec![OrderByNumber(7).encode_output(&None)])));
 }
 
 #[test]
@@ -92,7 +92,7 @@ fn after_a_failure_the_trade_is_sent_to_the_next_leader_with_the_same_key() {
     harness.finds_leader(2, 6);
     assert_eq!((harness.calls[0].1, harness.keys(0)), (2, vec!["a".to_owned()]));
     harness.call_succeeds();
-    assert!(harness.answer_of(id).is_ok());
+    assert!(harness.response_of(id).is_ok());
 }
 
 #[test]
@@ -121,26 +121,26 @@ fn running_calls_to_a_lost_leader_are_sent_to_the_new_one_immediately() {
     harness.call_fails(CallError::Timeout);
     assert_eq!(harness.machine.leader(), Some(2));
     harness.call_succeeds();
-    assert!(harness.answer_of(id).is_ok());
+    assert!(harness.response_of(id).is_ok());
 }
 
 #[test]
 fn an_overloaded_leader_is_called_again_after_a_pause() {
     let mut harness = Harness::with_leader();
     harness.trade("a");
-    harness.call_fails(answered(ErrorKind::Overloaded, Some(CommitStatus::NotApplied), None));
+    harness.call_fails(error_response(ErrorKind::Overloaded, Some(CommitStatus::NotApplied), None));
     assert_eq!((harness.machine.leader(), harness.calls.len()), (Some(3), 0));
     harness.run_to(20);
     assert_eq!(harness.keys(0), ["a"]);
 }
 
 #[test]
-fn an_answer_that_does_not_match_the_call_is_a_failure() {
+fn a_response_that_does_not_match_the_call_is_a_failure() {
     let mut harness = Harness::with_leader();
     let id = harness.trade("a");
     let (call, ..) = harness.calls.remove(0);
     harness.step(GatewayEvent::Operations(Input::CallDone { call, result: Ok(vec![]) }));
-    assert!(!harness.is_answered(id));
+    assert!(!harness.has_response(id));
     harness.run_to(20);
     assert_eq!(harness.keys(0), ["a"]);
 }

@@ -17,17 +17,17 @@ use super::*;
 use crate::gateway::{Gateway, task::ARRIVALS_PER_STEP_MAX};
 
 /// Each response identifies its item, so a misrouted response is detected.
-fn answer_to(work: &Work) -> Answer {
+fn response_to(work: &Work) -> Response {
     match work {
         Work::Trades(items) => {
-            Answer::Trades(items.iter().map(|item| accepted(item.key().as_str().parse().unwrap())).collect())
+            Response::Trades(items.iter().map(|item| accepted(item.key().as_str().parse().unwrap())).collect())
         }
         Work::Reads(items) => {
             let read = |item: &Query| match item {
                 Query::Orders(query) => query.encode_output(&Page::new([], 0, query.after)),
                 other => panic!("{other:?}"),
             };
-            Answer::Reads(items.iter().map(read).collect())
+            Response::Reads(items.iter().map(read).collect())
         }
     }
 }
@@ -60,14 +60,14 @@ fn check_calls(works: &[Work], counts: &[usize]) {
         for (position, count) in counts.iter().enumerate() {
             let (call, _, sent) = harness.calls.remove(0);
             assert!(sent == joined(rest.split_off(..*count).unwrap()), "call {position} has other items");
-            harness.step(match answer_to(&sent) {
-                Answer::Trades(all) => GatewayEvent::Operations(Input::CallDone { call, result: Ok(all) }),
-                Answer::Reads(all) => GatewayEvent::Queries(Input::CallDone { call, result: Ok(all) }),
+            harness.step(match response_to(&sent) {
+                Response::Trades(all) => GatewayEvent::Operations(Input::CallDone { call, result: Ok(all) }),
+                Response::Reads(all) => GatewayEvent::Queries(Input::CallDone { call, result: Ok(all) }),
             });
         }
         assert_eq!(harness.calls, []);
-        let expected: Vec<_> = ids.into_iter().zip(works.iter().map(|work| Ok(answer_to(work)))).collect();
-        assert!(harness.answers == expected, "a request has got no responses, or those of another");
+        let expected: Vec<_> = ids.into_iter().zip(works.iter().map(|work| Ok(response_to(work)))).collect();
+        assert!(harness.responses == expected, "a request has got no responses, or those of another");
     }
 }
 
@@ -116,7 +116,7 @@ fn reads_that_do_not_fit_into_a_call_follow_in_the_next_ones() {
 }
 
 #[tokio::test]
-async fn every_request_is_answered_if_more_arrive_at_once_than_one_step_accepts() {
+async fn every_request_gets_a_response_if_more_arrive_at_once_than_one_step_accepts() {
     let text = "[[replica]]\nid = 1\nservice = \"127.0.0.1:9\"\npeers = \"127.0.0.1:0\"\nadmin = \"127.0.0.1:0\"\n";
     let mut config = ClusterConfig::parse(text).unwrap();
     config.frontend.trade_deadline_ms = 1;

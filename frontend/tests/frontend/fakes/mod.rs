@@ -97,7 +97,7 @@ pub(crate) struct World {
     pub(crate) cacheable: bool,
     pub(crate) catalog_is_current: bool,
     /// The leader executes this many calls with trades, but responds with an error.
-    pub(crate) lost_answers: usize,
+    pub(crate) lost_responses: usize,
     /// The leader rejects all calls as `overloaded`, so their requests stay in the frontend's queue.
     pub(crate) is_overloaded: bool,
     /// The keys of the trades in those calls.
@@ -207,7 +207,7 @@ async fn start_of(options: Options, settings: &str, lease_millis: u64) -> Bazaar
         lease_millis,
         cacheable: true,
         catalog_is_current: true,
-        lost_answers: 0,
+        lost_responses: 0,
         is_overloaded: false,
         refused_keys: BTreeSet::new(),
         link: None,
@@ -277,13 +277,13 @@ fn stock(name: &str, price: u64, quantity: u64) -> Stock {
 }
 
 /// A complete response.
-pub(crate) struct Answer {
+pub(crate) struct TestResponse {
     pub(crate) status: u16,
     pub(crate) headers: reqwest::header::HeaderMap,
     pub(crate) text: String,
 }
 
-impl Answer {
+impl TestResponse {
     pub(crate) fn header(&self, name: &str) -> &str {
         self.headers.get(name).map_or("", |value| value.to_str().unwrap())
     }
@@ -317,15 +317,15 @@ impl Answer {
     }
 }
 
-pub(crate) async fn send(request: reqwest::RequestBuilder) -> Answer {
+pub(crate) async fn send(request: reqwest::RequestBuilder) -> TestResponse {
     let response = tokio::time::timeout(WAIT_MAX, openapi::send(request)).await.expect("an answer in time").unwrap();
     let status = response.status().as_u16();
     let headers = response.headers().clone();
-    Answer { status, headers, text: response.text().await.unwrap() }
+    TestResponse { status, headers, text: response.text().await.unwrap() }
 }
 
 impl Bazaar {
-    pub(crate) async fn get(&self, path: &str) -> Answer {
+    pub(crate) async fn get(&self, path: &str) -> TestResponse {
         send(self.client.get(format!("http://{}{path}", self.public))).await
     }
 
@@ -333,17 +333,17 @@ impl Bazaar {
         self.client.post(format!("http://{}{path}", self.public))
     }
 
-    pub(crate) async fn post(&self, path: &str, body: impl Into<reqwest::Body>) -> Answer {
+    pub(crate) async fn post(&self, path: &str, body: impl Into<reqwest::Body>) -> TestResponse {
         send(self.post_to(path).header("content-type", "application/json").body(body)).await
     }
 
-    pub(crate) async fn post_keyed(&self, key: &str, body: &'static str) -> Answer {
+    pub(crate) async fn post_keyed(&self, key: &str, body: &'static str) -> TestResponse {
         let request = self.post_to("/orders").header("content-type", "application/json");
         send(request.header("idempotency-key", key).body(body)).await
     }
 
     /// Posts until the response has this status.
-    pub(crate) async fn until_answer(&self, path: &str, body: &'static str, status: u16) {
+    pub(crate) async fn until_status(&self, path: &str, body: &'static str, status: u16) {
         let wait = async { while self.post(path, body).await.status != status {} };
         tokio::time::timeout(WAIT_MAX, wait).await.unwrap_or_else(|_| panic!("no answer with status {status} in time"));
     }

@@ -50,8 +50,8 @@ impl World {
             return Err(ApiError::new(ErrorKind::Overloaded, "overloaded"));
         }
         let decisions = self.execute(&trades);
-        if self.lost_answers > 0 {
-            self.lost_answers -= 1;
+        if self.lost_responses > 0 {
+            self.lost_responses -= 1;
             return Err(ApiError::new(ErrorKind::OutcomeUnknown, "lost").with_outcome(CommitStatus::Unknown));
         }
         Ok(Submitted { log_index: self.log_index, decisions })

@@ -46,7 +46,7 @@ async fn heartbeat(peers: &Arc<Peers>, server: &TestServer) -> JoinHandle<()> {
 
 #[tokio::test]
 async fn an_append_that_takes_longer_than_any_timeout_arrives_over_one_connection() {
-    let server = TestServer::start(TestPeer::answering()).await;
+    let server = TestServer::start(TestPeer::responsive()).await;
     let mut network = network(CLUSTER);
     let mut client = network.new_client(SERVER_ID, &narrow_link(&server).await).await;
     let results = client.stream_append(stream::iter([append(1), large(2)]), option()).await.unwrap();
@@ -63,7 +63,7 @@ async fn a_late_reply_counts_for_its_own_heartbeat_and_not_for_later_ones() {
     let between = Instant::now();
     peer.wait_for_started(3).await;
     assert!(!sending.is_finished(), "Raft gets no result before the follower replies");
-    peer.answers.add_permits(1);
+    peer.responses.add_permits(1);
     sending.await.unwrap();
     let follower = peers.get(SERVER_ID);
     assert!(follower.state().acknowledged(1).unwrap().sent < between);

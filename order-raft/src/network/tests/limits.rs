@@ -14,11 +14,11 @@ async fn appends_are_pipelined_and_reach_the_follower_in_order() {
     let peer = TestPeer::paused();
     let server = TestServer::start(peer.clone()).await;
     let mut client = server.client().await;
-    let answers = client.stream_append(stream::iter((1..=count as u64).map(append)), option()).await.unwrap();
-    let collecting = answers.map(|answer| answer.unwrap().unwrap().unwrap().index).collect::<Vec<_>>();
+    let responses = client.stream_append(stream::iter((1..=count as u64).map(append)), option()).await.unwrap();
+    let collecting = responses.map(|response| response.unwrap().unwrap().unwrap().index).collect::<Vec<_>>();
     let following = async {
         assert_eq!(peer.wait_for_started(PIPELINE_APPENDS_MAX).await, all[..PIPELINE_APPENDS_MAX]);
-        peer.answers.add_permits(count);
+        peer.responses.add_permits(count);
         peer.wait_for_started(count).await
     };
     assert_eq!(tokio::join!(collecting, following), (all.clone(), all));
@@ -35,7 +35,7 @@ async fn calls_beyond_the_limit_of_a_link_wait_and_start_in_order() {
         |index| call(&link, move |caller| ToPeer::Append { request: append(index), lease: Duration::ZERO, caller });
     let replies: Vec<_> = all.iter().copied().map(send).collect();
     assert_eq!(peer.wait_for_started(CALLS_IN_FLIGHT_MAX).await, all[..CALLS_IN_FLIGHT_MAX]);
-    peer.answers.add_permits(count);
+    peer.responses.add_permits(count);
     assert_eq!(peer.wait_for_started(count).await, all);
     for reply in replies {
         assert!(reply.await.unwrap().response.is_ok());
@@ -44,7 +44,7 @@ async fn calls_beyond_the_limit_of_a_link_wait_and_start_in_order() {
 
 #[tokio::test]
 async fn one_link_too_many_is_refused() {
-    let server = TestServer::start(TestPeer::answering()).await;
+    let server = TestServer::start(TestPeer::responsive()).await;
     let mut links = Vec::new();
     for _ in 0..LINKS_MAX {
         links.push(snapshot_connection(&server).await);
@@ -55,7 +55,7 @@ async fn one_link_too_many_is_refused() {
 
 #[tokio::test]
 async fn a_snapshot_of_more_chunks_than_may_be_in_flight_arrives_as_it_was_sent() {
-    let peer = TestPeer::answering();
+    let peer = TestPeer::responsive();
     let server = TestServer::start(peer.clone()).await;
     let directory = tempfile::TempDir::new().unwrap();
     // No two chunks are equal, because the length of this pattern is prime.
@@ -75,7 +75,7 @@ async fn a_snapshot_of_more_chunks_than_may_be_in_flight_arrives_as_it_was_sent(
 
 #[tokio::test]
 async fn a_chunk_that_is_too_large_is_refused() {
-    let peer = TestPeer::answering();
+    let peer = TestPeer::responsive();
     let server = TestServer::start(peer.clone()).await;
     let link = snapshot_connection(&server).await;
     let files = vec![SnapshotFile { name: "file".into(), bytes: 3 * SNAPSHOT_CHUNK_BYTES_MAX as u64, crc32: 0 }];

@@ -57,8 +57,8 @@ fn meta() -> SnapshotMeta {
 }
 
 #[tokio::test]
-async fn every_call_gets_its_own_answer() {
-    let server = TestServer::start(TestPeer::answering()).await;
+async fn every_call_gets_its_own_response() {
+    let server = TestServer::start(TestPeer::responsive()).await;
     let mut client = server.client().await;
     assert_eq!(client.append_entries(append(5), option()).await.unwrap(), Ok(Some(log_id(1, 5))));
     let request = VoteRequest::new(Vote::new(4, FIRST), None);
@@ -68,7 +68,7 @@ async fn every_call_gets_its_own_answer() {
 
 #[tokio::test]
 async fn the_status_of_a_peer_follows_its_changes_and_ends_with_the_link() {
-    let server = TestServer::start(TestPeer::answering()).await;
+    let server = TestServer::start(TestPeer::responsive()).await;
     let peers = peers(FIRST, CLUSTER);
     let _connection = network_of(&peers).connect(SERVER_ID, &server.member());
     let lost_leader = || peers.get(SERVER_ID).status().map(|status| status.lost_leader);
@@ -82,7 +82,7 @@ async fn the_status_of_a_peer_follows_its_changes_and_ends_with_the_link() {
 
 #[tokio::test]
 async fn a_leader_has_exited_only_if_its_port_and_its_links_are_closed() {
-    let follower = TestServer::start(TestPeer::answering()).await;
+    let follower = TestServer::start(TestPeer::responsive()).await;
     assert_eq!(follower.peers.liveness(FIRST), Liveness::Unknown);
     let mut leader = follower.client().await;
     leader.append_entries(append(5), option()).await.unwrap().unwrap();
@@ -96,7 +96,7 @@ async fn a_leader_has_exited_only_if_its_port_and_its_links_are_closed() {
 
 #[tokio::test]
 async fn a_new_leader_learns_what_the_follower_has_promised_to_the_old_one() {
-    let server = TestServer::start(TestPeer::answering()).await;
+    let server = TestServer::start(TestPeer::responsive()).await;
     let hour = Duration::from_secs(3_600);
     let old = peers(RaftId::initial(3), CLUSTER);
     *old.short_lease.lock() = Some((1, hour));
@@ -124,7 +124,7 @@ async fn closed_port() -> ((TcpStream, TcpListener), Member) {
 
 #[tokio::test]
 async fn a_failed_call_returns_the_reason() {
-    let server = TestServer::start(TestPeer::answering()).await;
+    let server = TestServer::start(TestPeer::responsive()).await;
     let request = TransferLeaderRequest::new(Vote::new_committed(4, FIRST), SERVER_ID, None);
     let error = server.client().await.transfer_leader(request, option()).await.unwrap_err();
     assert!(matches!(error, RPCError::Unreachable(_)), "{error:?}");
@@ -152,22 +152,22 @@ async fn a_follower_learns_the_commit_index_in_steps() {
 
 #[tokio::test]
 async fn a_commit_index_waits_for_the_next_entries_but_not_forever() {
-    let peer = TestPeer::answering();
+    let peer = TestPeer::responsive();
     let server = TestServer::start(peer.clone()).await;
     let mut client = server.client().await;
     let burst = stream::iter([commit(0), append(1), commit(1), commit(1), append(2), commit(2)]);
-    let answers = client.stream_append(burst.chain(stream::pending()), option()).await.unwrap();
-    let answers: Vec<_> = answers.take(4).map(|answer| answer.unwrap().unwrap().unwrap().index).collect().await;
-    assert_eq!(answers, [0, 1, 2, 2]);
+    let responses = client.stream_append(burst.chain(stream::pending()), option()).await.unwrap();
+    let responses: Vec<_> = responses.take(4).map(|response| response.unwrap().unwrap().unwrap().index).collect().await;
+    assert_eq!(responses, [0, 1, 2, 2]);
     // The first append is sent immediately, and the last one after a delay. Both are empty.
     assert_eq!(peer.wait_for_started(4).await, [0, 1, 2, 0]);
 }
 
 /// Raft expects a response to each of its requests or a later one.
 #[tokio::test]
-async fn raft_continues_without_answers_to_dropped_appends() {
+async fn raft_continues_without_responses_to_dropped_appends() {
     const DROPPED: usize = 100;
-    let peer = TestPeer::answering();
+    let peer = TestPeer::responsive();
     let server = TestServer::start(peer.clone()).await;
     let directory = tempfile::TempDir::new().unwrap();
     let log = LogStore::open(&directory.path().join("raft"), |fault| panic!("{fault}")).unwrap();
@@ -200,13 +200,13 @@ async fn raft_continues_without_answers_to_dropped_appends() {
 
 #[tokio::test]
 async fn a_pipeline_ends_after_a_conflict() {
-    let peer = TestPeer { conflict_at: Some(3), ..TestPeer::answering() };
+    let peer = TestPeer { conflict_at: Some(3), ..TestPeer::responsive() };
     let server = TestServer::start(peer).await;
     let mut client = server.client().await;
     let input = stream::iter((1..=10).map(append)).chain(stream::pending());
-    let answers = client.stream_append(input, option()).await.unwrap();
-    let answers: Vec<_> = answers.map(Result::unwrap).collect().await;
-    assert_eq!(answers, [Ok(Some(log_id(1, 1))), Ok(Some(log_id(1, 2))), conflict(log_id(1, 2))]);
+    let responses = client.stream_append(input, option()).await.unwrap();
+    let responses: Vec<_> = responses.map(Result::unwrap).collect().await;
+    assert_eq!(responses, [Ok(Some(log_id(1, 1))), Ok(Some(log_id(1, 2))), conflict(log_id(1, 2))]);
 }
 
 #[test]
@@ -227,18 +227,18 @@ async fn a_heartbeat_does_not_wait_for_appends() {
     let held = tokio::spawn(async move { appends.append_entries(append(1), option()).await });
     peer.wait_for_started(1).await;
     let heartbeat = heartbeats.append_entries(append(2), option());
-    let (answer, started) = tokio::join!(heartbeat, async {
+    let (response, started) = tokio::join!(heartbeat, async {
         let started = peer.wait_for_started(2).await;
-        peer.answers.add_permits(2);
+        peer.responses.add_permits(2);
         started
     });
-    assert_eq!((answer.unwrap(), started), (Ok(Some(log_id(1, 2))), vec![1, 2]));
+    assert_eq!((response.unwrap(), started), (Ok(Some(log_id(1, 2))), vec![1, 2]));
     held.await.unwrap().unwrap().unwrap();
 }
 
 #[tokio::test]
 async fn a_connection_to_the_wrong_cluster_replica_or_incarnation_is_rejected() {
-    let server = TestServer::start(TestPeer::answering()).await;
+    let server = TestServer::start(TestPeer::responsive()).await;
     let cases = [
         ("other-cluster", SERVER_ID, &server, "belongs to cluster test-cluster, not to other-cluster"),
         (CLUSTER, RaftId::initial(3), &server, "this is the address of replica-2, not of replica-3"),
@@ -270,17 +270,17 @@ async fn a_broken_connection_fails_its_calls_and_is_opened_again() {
     let mut client = server.client().await;
     let address = server.address;
     let input = stream::iter((1..=3).map(append)).chain(stream::pending());
-    let mut answers = client.stream_append(input, option()).await.unwrap();
-    let (first, ()) = tokio::join!(answers.next(), async {
+    let mut responses = client.stream_append(input, option()).await.unwrap();
+    let (first, ()) = tokio::join!(responses.next(), async {
         peer.wait_for_started(3).await;
         server.stop().await;
     });
     let Some(Err(RPCError::Network(error))) = first else { panic!("{first:?}") };
     assert!(error.to_string().contains("the link closed"), "{error}");
-    assert!(answers.next().await.is_none());
-    drop(answers);
+    assert!(responses.next().await.is_none());
+    drop(responses);
 
-    let server = TestServer::start_at(address, TestPeer::answering()).await;
+    let server = TestServer::start_at(address, TestPeer::responsive()).await;
     let reconnecting = async { while client.append_entries(append(1), option()).await.is_err() {} };
     tokio::time::timeout(WAIT_MAX, reconnecting).await.unwrap();
     server.stop().await;
@@ -298,7 +298,7 @@ fn snapshot_directory() -> (tempfile::TempDir, SnapshotDir) {
 
 #[tokio::test]
 async fn a_corrupt_snapshot_is_not_sent_and_does_not_stop_raft() {
-    let peer = TestPeer::answering();
+    let peer = TestPeer::responsive();
     let server = TestServer::start(peer.clone()).await;
     let (_directory, dir) = snapshot_directory();
     let snapshot = Snapshot { meta: meta(), snapshot: dir };
@@ -314,7 +314,7 @@ async fn a_corrupt_snapshot_is_not_sent_and_does_not_stop_raft() {
 
 #[tokio::test]
 async fn a_rejected_snapshot_can_be_sent_again_at_once() {
-    let peer = TestPeer::answering();
+    let peer = TestPeer::responsive();
     let server = TestServer::start(peer.clone()).await;
     let torn = offer(&server).await;
     call(&torn, |caller| ToPeer::SnapshotChunk("abXd".into(), caller)).await.unwrap();
@@ -330,7 +330,7 @@ async fn a_rejected_snapshot_can_be_sent_again_at_once() {
 
 #[tokio::test]
 async fn the_reason_for_a_rejected_snapshot_is_reported_and_kept_until_one_is_accepted() {
-    let server = TestServer::start(TestPeer::answering()).await;
+    let server = TestServer::start(TestPeer::responsive()).await;
     let (_directory, dir) = snapshot_directory();
     let reported = Arc::new(Mutex::new(Vec::new()));
     let reports = Arc::clone(&reported);
@@ -364,7 +364,7 @@ async fn the_reason_for_a_rejected_snapshot_is_reported_and_kept_until_one_is_ac
 
 #[tokio::test]
 async fn a_cancelled_snapshot_is_not_sent() {
-    let peer = TestPeer::answering();
+    let peer = TestPeer::responsive();
     let server = TestServer::start(peer.clone()).await;
     let (_directory, dir) = snapshot_directory();
     let snapshot = Snapshot { meta: meta(), snapshot: dir };
@@ -399,10 +399,10 @@ async fn snapshot_connection(server: &TestServer) -> Link<ToPeer, PeerStatus> {
 async fn assert_rejected<T: std::fmt::Debug>(
     server: &TestServer,
     peer: &TestPeer,
-    answer: Result<T, PeerError>,
+    response: Result<T, PeerError>,
     reason: &str,
 ) {
-    let error = answer.unwrap_err().to_string();
+    let error = response.unwrap_err().to_string();
     assert!(error.contains(reason), "{error}");
     eventually("the received files are deleted", || server.incoming_directories() == 0).await;
     assert!(peer.installed.lock().is_empty());
@@ -410,7 +410,7 @@ async fn assert_rejected<T: std::fmt::Debug>(
 
 #[tokio::test]
 async fn a_snapshot_with_a_corrupt_chunk_is_rejected_and_deleted() {
-    let peer = TestPeer::answering();
+    let peer = TestPeer::responsive();
     let server = TestServer::start(peer.clone()).await;
     let connection = offer(&server).await;
     call(&connection, |caller| ToPeer::SnapshotChunk("abXd".into(), caller)).await.unwrap();
@@ -420,7 +420,7 @@ async fn a_snapshot_with_a_corrupt_chunk_is_rejected_and_deleted() {
 
 #[tokio::test]
 async fn a_snapshot_with_missing_or_extra_bytes_is_rejected() {
-    let peer = TestPeer::answering();
+    let peer = TestPeer::responsive();
     let server = TestServer::start(peer.clone()).await;
     let connection = offer(&server).await;
     call(&connection, |caller| ToPeer::SnapshotChunk("abc".into(), caller)).await.unwrap();
@@ -434,7 +434,7 @@ async fn a_snapshot_with_missing_or_extra_bytes_is_rejected() {
 
 #[tokio::test]
 async fn an_interrupted_transfer_is_deleted() {
-    let peer = TestPeer::answering();
+    let peer = TestPeer::responsive();
     let server = TestServer::start(peer.clone()).await;
     let connection = offer(&server).await;
     call(&connection, |caller| ToPeer::SnapshotChunk("ab".into(), caller)).await.unwrap();
@@ -445,7 +445,7 @@ async fn an_interrupted_transfer_is_deleted() {
 
 #[tokio::test]
 async fn a_manifest_with_a_path_outside_the_directory_is_rejected() {
-    let peer = TestPeer::answering();
+    let peer = TestPeer::responsive();
     let server = TestServer::start(peer.clone()).await;
     let connection = snapshot_connection(&server).await;
     let files = vec![SnapshotFile { name: "../outside".into(), bytes: 4, crc32: 0 }];
@@ -456,7 +456,7 @@ async fn a_manifest_with_a_path_outside_the_directory_is_rejected() {
 
 #[tokio::test]
 async fn a_snapshot_that_does_not_fit_on_the_disk_is_rejected_before_the_transfer() {
-    let peer = TestPeer::answering();
+    let peer = TestPeer::responsive();
     let server = TestServer::start(peer.clone()).await;
     let connection = snapshot_connection(&server).await;
     let files = vec![SnapshotFile { name: "file".into(), bytes: u64::MAX, crc32: 0 }];
@@ -476,7 +476,7 @@ async fn incomplete_snapshots_are_deleted_at_the_start() {
 
 #[tokio::test]
 async fn a_follower_that_rejects_a_heartbeat_stops_and_does_not_confirm_the_leader() {
-    let server = TestServer::start(TestPeer { conflict_at: Some(0), ..TestPeer::answering() }).await;
+    let server = TestServer::start(TestPeer { conflict_at: Some(0), ..TestPeer::responsive() }).await;
     let mut client = network(CLUSTER).new_heartbeat_client(SERVER_ID, &server.member()).await;
     let heartbeat = AppendEntriesRequest { entries: Vec::new(), ..append(8) };
     let error = client.stream_append(stream::iter([heartbeat]), option()).await.err().unwrap().to_string();

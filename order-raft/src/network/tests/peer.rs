@@ -43,7 +43,7 @@ pub(super) struct TestPeer {
     /// The first log index of each append, in the order in which the appends started.
     pub(super) started: watch::Sender<Vec<u64>>,
     /// Each response to an append takes one permit.
-    pub(super) answers: Arc<Semaphore>,
+    pub(super) responses: Arc<Semaphore>,
     /// Appends that start at this index return a conflict.
     pub(super) conflict_at: Option<u64>,
     pub(super) installed: Arc<Mutex<Vec<(SnapshotMeta, ReceivedFiles)>>>,
@@ -51,9 +51,9 @@ pub(super) struct TestPeer {
 
 impl TestPeer {
     /// Acknowledges every append immediately.
-    pub(super) fn answering() -> Self {
+    pub(super) fn responsive() -> Self {
         let peer = Self::paused();
-        peer.answers.add_permits(1_000_000);
+        peer.responses.add_permits(1_000_000);
         peer
     }
 
@@ -61,7 +61,7 @@ impl TestPeer {
     pub(super) fn paused() -> Self {
         Self {
             started: watch::Sender::new(Vec::new()),
-            answers: Arc::new(Semaphore::new(0)),
+            responses: Arc::new(Semaphore::new(0)),
             conflict_at: None,
             installed: Arc::default(),
         }
@@ -78,7 +78,7 @@ impl RaftPeer for TestPeer {
     async fn append(&self, request: AppendEntriesRequest<TypeConfig>) -> Result<AppendResult<TypeConfig>> {
         let first = request.entries.first().map_or(0, |entry| entry.log_id.index);
         self.started.send_modify(|started| started.push(first));
-        self.answers.acquire().await.unwrap().forget();
+        self.responses.acquire().await.unwrap().forget();
         if self.conflict_at == Some(first) {
             return Ok(conflict(request.prev_log_id.unwrap()));
         }

@@ -27,7 +27,7 @@ async fn promises_to_earlier_leaders_are_read_after_raft_has_seen_the_new_term()
     let reply = call(&link, |caller| ToPeer::Append { request, lease: Duration::ZERO, caller });
     peer.wait_for_started(1).await;
     server.peers.promises.lock().give(1, HOUR, server.peers.clock.now());
-    peer.answers.add_permits(1);
+    peer.responses.add_permits(1);
     assert!(reply.await.unwrap().earlier_leases > HOUR / 2);
 }
 

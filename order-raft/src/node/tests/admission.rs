@@ -42,7 +42,7 @@ async fn a_leader_that_transfers_leadership_gives_no_trade_read_lease_or_backup_
     cluster.release(u64::MAX);
     let successor = &cluster.followers[0];
     cluster.wait_for_catch_up(successor.id).await;
-    successor.answer(Answers::Heartbeats);
+    successor.respond_to(RespondsTo::Heartbeats);
     cluster.write(vec![buy(1)]).await;
     // The transfer waits for the successor to store that entry. It is not polled any further, so it never times out.
     // An attempt ends early only if the successor responded late.

@@ -69,7 +69,7 @@ impl<'a> FakeCatalog<'a> {
     /// This bypasses the proposer, which times commits, so the leader always considers announcing worthwhile.
     async fn append(&mut self, operations: Vec<Operation>) -> Option<Announcement> {
         let node = &self.cluster.node;
-        self.cluster.followers[0].answer(Answers::Heartbeats);
+        self.cluster.followers[0].respond_to(RespondsTo::Heartbeats);
         let before = node.log.bounds().last;
         let command = LogCommand::encode(&Command { time: node.clock.now(), ..Command::new(operations) });
         let raft = node.raft.clone();
@@ -99,7 +99,7 @@ impl<'a> FakeCatalog<'a> {
 
 impl Cluster {
     async fn commit(&self) {
-        self.followers[0].answer(Answers::All);
+        self.followers[0].respond_to(RespondsTo::All);
         wait_until("all entries are applied", || self.state.last_applied() == self.node.log.bounds().last).await;
     }
 }

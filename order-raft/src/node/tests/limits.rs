@@ -8,7 +8,7 @@ use super::*;
 use crate::state_machine::tests::{INDEX_STEP_ORDERS, indexed_orders, key, query};
 
 #[tokio::test]
-async fn a_full_queue_refuses_the_next_request_and_answers_all_others() {
+async fn a_full_queue_refuses_the_next_request_and_serves_all_others() {
     let cluster = Cluster::start(0).await;
     cluster.release(u64::MAX);
     let count = start::SUBMISSIONS_MAX as u64;

@@ -8,7 +8,7 @@ use bazaar_runtime::CallError;
 use serde_json::Value;
 
 use super::{
-    quorum::{busy, conflict, despite_late_answers},
+    quorum::{busy, conflict, despite_late_responses},
     *,
 };
 use crate::{membership::joining::join_reply, state_machine::tests::apply};
@@ -89,16 +89,16 @@ async fn trades_go_on_after_a_transfer_to_a_voter_that_is_silent_or_stores_nothi
     let node = &cluster.node;
     cluster.release(u64::MAX);
     let [silent, stuck] = [&cluster.followers[0], &cluster.followers[1]];
-    for (follower, answers) in [(silent, Answers::Nothing), (stuck, Answers::Heartbeats)] {
+    for (follower, responds_to) in [(silent, RespondsTo::Nothing), (stuck, RespondsTo::Heartbeats)] {
         cluster.wait_for_catch_up(follower.id).await;
-        follower.answer(answers);
+        follower.respond_to(responds_to);
     }
     cluster.write(vec![buy(1)]).await;
     let failed = |text: &str| Err(ApiError::new(ErrorKind::TransferFailed, text));
 
     let transfer = in_time(node.transfer_to(silent.id, "a test")).await;
     assert_eq!(transfer, failed(&format!("replica 1 at {} is not responding", silent.address)));
-    let transfer = despite_late_answers(async || node.transfer_to(stuck.id, "a test").await).await;
+    let transfer = despite_late_responses(async || node.transfer_to(stuck.id, "a test").await).await;
     assert_eq!(transfer, failed("replica 2 did not receive the rest of the log in time"));
     assert_eq!(order_numbers(&in_time(node.submit(vec![buy(2)])).await.unwrap().decisions), [2]);
 }

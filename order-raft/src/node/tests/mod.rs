@@ -74,7 +74,7 @@ pub(crate) fn order_numbers(decisions: &[Decision]) -> Vec<u64> {
 
 /// Which appends a follower acknowledges. The others wait until that changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Answers {
+enum RespondsTo {
     All,
     Heartbeats,
     Nothing,
@@ -82,16 +82,16 @@ enum Answers {
 
 /// Fakes a follower's Raft. It grants every vote and stores nothing.
 #[derive(Clone)]
-struct FakeRaft(watch::Sender<Answers>);
+struct FakeRaft(watch::Sender<RespondsTo>);
 
 impl RaftPeer for FakeRaft {
     async fn append(&self, request: AppendEntriesRequest<TypeConfig>) -> Result<AppendResult<TypeConfig>> {
-        let is_answered = |answers: &Answers| match answers {
-            Answers::All => true,
-            Answers::Heartbeats => request.entries.is_empty(),
-            Answers::Nothing => false,
+        let gets_response = |responds_to: &RespondsTo| match responds_to {
+            RespondsTo::All => true,
+            RespondsTo::Heartbeats => request.entries.is_empty(),
+            RespondsTo::Nothing => false,
         };
-        self.0.subscribe().wait_for(is_answered).await?;
+        self.0.subscribe().wait_for(gets_response).await?;
         Ok(Ok(request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id)))
     }
 
@@ -119,7 +119,7 @@ impl RaftPeer for FakeRaft {
 struct Follower {
     id: RaftId,
     address: SocketAddr,
-    answers: watch::Sender<Answers>,
+    responds_to: watch::Sender<RespondsTo>,
     condition: Arc<Condition>,
 }
 
@@ -132,10 +132,10 @@ impl Follower {
         (directory, empty): &(PathBuf, Arc<ReplicatedState>),
     ) -> Self {
         let address = listener.local_addr().unwrap();
-        let answers = watch::Sender::new(Answers::All);
+        let responds_to = watch::Sender::new(RespondsTo::All);
         let condition = Arc::new(Condition::new(Arc::clone(empty)));
         let server = PeerServerConfig {
-            peer: FakeRaft(answers.clone()),
+            peer: FakeRaft(responds_to.clone()),
             peers: Peers::new(id, CLUSTER.into(), config, Clock::start()),
             condition: Arc::clone(&condition),
             on_offer: Box::new(|_| {}),
@@ -144,11 +144,11 @@ impl Follower {
             on_event: Arc::new(|_, _| {}),
         };
         tokio::spawn(serve_peers(listener.into(), server, CancellationToken::new()));
-        Self { id, address, answers, condition }
+        Self { id, address, responds_to, condition }
     }
 
-    fn answer(&self, answers: Answers) {
-        self.answers.send_replace(answers);
+    fn respond_to(&self, responds_to: RespondsTo) {
+        self.responds_to.send_replace(responds_to);
     }
 }
 

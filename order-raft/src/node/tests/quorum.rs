@@ -22,7 +22,7 @@ pub(super) fn busy(text: impl Into<String>) -> ApiError {
 }
 
 /// Retries `attempt` while it fails only because a follower responded late, as it may on a busy machine.
-pub(super) async fn despite_late_answers<T>(attempt: impl AsyncFn() -> Result<T, ApiError>) -> Result<T, ApiError> {
+pub(super) async fn despite_late_responses<T>(attempt: impl AsyncFn() -> Result<T, ApiError>) -> Result<T, ApiError> {
     let is_late =
         |error: &ApiError| ["is not responding", "has not stored"].iter().any(|it| error.message.contains(it));
     in_time(async {
@@ -42,7 +42,7 @@ impl Cluster {
     }
 
     pub(super) async fn change(&self, change: MemberChange) -> Result<(), ApiError> {
-        despite_late_answers(async || self.node.change_members(change.clone()).await.map(drop)).await
+        despite_late_responses(async || self.node.change_members(change.clone()).await.map(drop)).await
     }
 
     /// Replica 1 joins with this admin address and starts the next term. It stays active until the result is dropped.
@@ -77,7 +77,7 @@ impl Cluster {
 async fn a_voter_is_not_removed_while_another_one_is_silent() {
     let cluster = Cluster::start(2).await;
     let silent = &cluster.followers[0];
-    silent.answer(Answers::Nothing);
+    silent.respond_to(RespondsTo::Nothing);
     let refused = cluster.node.change_members(MemberChange::Remove { id: 2 }).await.map(drop);
     let why = format!("replica 1 at {} is not responding", silent.address);
     assert_eq!(refused, Err(conflict(format!("only 1 of 2 voters would be healthy, which is not a majority; {why}"))));
@@ -148,39 +148,39 @@ async fn a_replica_that_lags_gets_neither_a_vote_nor_the_leadership() {
     let voter = &cluster.followers[0];
     let learner = cluster.add_learner(RaftId::initial(3)).await;
     cluster.wait_for_catch_up(voter.id).await;
-    voter.answer(Answers::Heartbeats);
-    learner.answer(Answers::Heartbeats);
+    voter.respond_to(RespondsTo::Heartbeats);
+    learner.respond_to(RespondsTo::Heartbeats);
     let lag = members::PROMOTE_LAG_ENTRIES_MAX.max(transfer::LAG_ENTRIES_MAX) + 1;
     cluster.write_entries(lag).await;
     cluster.wait_for_catch_up(cluster.followers[1].id).await;
 
     let lacks = busy(format!("replica 3 is {lag} log entries behind; try again when it has caught up"));
     cluster.refuses(MemberChange::Promote { id: 3 }, lacks).await;
-    let transfer = despite_late_answers(async || cluster.node.transfer_to(voter.id, "a test").await).await;
+    let transfer = despite_late_responses(async || cluster.node.transfer_to(voter.id, "a test").await).await;
     let text = "replica 1 lags too far behind to take over; try again when it has caught up";
     assert_eq!(transfer, Err(ApiError::new(ErrorKind::TransferFailed, text)));
 }
 
 #[tokio::test]
-async fn a_read_waits_until_a_majority_has_answered_a_new_heartbeat() {
+async fn a_read_waits_until_a_majority_has_acknowledged_a_new_heartbeat() {
     let cluster = Cluster::start(4).await;
     let node = &cluster.node;
     let learner = cluster.add_learner(RaftId::initial(5)).await;
     cluster.release(u64::MAX);
-    cluster.followers[1..].iter().for_each(|follower| follower.answer(Answers::Nothing));
+    cluster.followers[1..].iter().for_each(|follower| follower.respond_to(RespondsTo::Nothing));
     let mut read = pin!(node.query(OrderByNumber(1)));
     assert!(poll!(read.as_mut()).is_pending());
-    let minority_answers = async {
+    let minority_responds = async {
         for id in [cluster.followers[0].id, learner.id] {
-            assert!(node.answers_within(WAIT_MAX, id).await);
+            assert!(node.responds_within(WAIT_MAX, id).await);
         }
     };
     tokio::select! {
         biased;
         early = &mut read => panic!("only two of five voters have confirmed the leader: {early:?}"),
-        () = minority_answers => {}
+        () = minority_responds => {}
     }
-    cluster.followers[1].answer(Answers::All);
+    cluster.followers[1].respond_to(RespondsTo::All);
     assert_eq!(read.await, Ok(None));
 }
 
@@ -189,14 +189,14 @@ async fn a_read_waits_until_a_majority_has_answered_a_new_heartbeat() {
 async fn a_corrupt_replica_is_readmitted_only_after_a_majority_has_confirmed_the_leader() {
     let cluster = Cluster::start(4).await;
     let node = &cluster.node;
-    cluster.followers[1..].iter().for_each(|follower| follower.answer(Answers::Nothing));
+    cluster.followers[1..].iter().for_each(|follower| follower.respond_to(RespondsTo::Nothing));
     let mut reply = pin!(node.readmit(RejoinRequest::Confirm(4)));
     tokio::select! {
         biased;
         early = &mut reply => panic!("only two of five voters have confirmed the leader: {early:?}"),
-        has_answered = node.answers_within(WAIT_MAX, cluster.followers[0].id) => assert!(has_answered),
+        has_responded = node.responds_within(WAIT_MAX, cluster.followers[0].id) => assert!(has_responded),
     }
-    cluster.followers[1].answer(Answers::All);
+    cluster.followers[1].respond_to(RespondsTo::All);
     assert_eq!(reply.await.unwrap().cluster_id, CLUSTER);
 }
 
@@ -207,18 +207,18 @@ async fn a_follower_takes_no_read_index_from_another_cluster() {
     let node = &cluster.node;
     let listener = listen().await;
     let admin = listener.local_addr().unwrap().to_string();
-    let (answers_as, cluster_id) = watch::channel(CLUSTER);
-    let answer = move || {
+    let (responds_as, cluster_id) = watch::channel(CLUSTER);
+    let response = move || {
         let data = serde_json::json!({"data": {"cluster_id": *cluster_id.borrow(), "index": 1, "last": 1}});
         std::future::ready(axum::Json(data))
     };
-    let routes = axum::Router::new().route("/admin/read-index", axum::routing::get(answer));
+    let routes = axum::Router::new().route("/admin/read-index", axum::routing::get(response));
     tokio::spawn(serve(listener, routes, HttpLimits::default(), CancellationToken::new()));
 
     let _leader = cluster.follow(&admin).await;
 
     assert_eq!(node.catch_up().await, Ok(()));
-    answers_as.send_replace("restored");
+    responds_as.send_replace("restored");
     let text = format!("address {admin} now belongs to cluster restored");
     assert_eq!(node.catch_up().await, Err(ApiError::new(ErrorKind::NoLeader, text)));
 }
@@ -239,8 +239,8 @@ async fn a_follower_that_never_gets_the_last_entry_of_its_leader_gives_no_backup
     let _leader = cluster.follow(&listener.local_addr().unwrap().to_string()).await;
     let applied = cluster.state.applied_index();
     let data = serde_json::json!({"data": {"cluster_id": CLUSTER, "index": applied + 1, "last": applied + 1}});
-    let answer = move || std::future::ready(axum::Json(data.clone()));
-    let routes = axum::Router::new().route("/admin/read-index", axum::routing::get(answer));
+    let response = move || std::future::ready(axum::Json(data.clone()));
+    let routes = axum::Router::new().route("/admin/read-index", axum::routing::get(response));
     tokio::spawn(serve(listener, routes, HttpLimits::default(), CancellationToken::new()));
 
     let text = format!("this replica is behind, at log index {applied} of {}; use another replica", applied + 1);
@@ -251,7 +251,7 @@ async fn a_follower_that_never_gets_the_last_entry_of_its_leader_gives_no_backup
 async fn a_leader_that_no_majority_confirms_gives_up_on_reads_and_backups() {
     let cluster = Cluster::start(2).await;
     cluster.release(u64::MAX);
-    cluster.followers.iter().for_each(|follower| follower.answer(Answers::Nothing));
+    cluster.followers.iter().for_each(|follower| follower.respond_to(RespondsTo::Nothing));
     let (read, backup) = tokio::join!(in_time(cluster.node.query(OrderByNumber(1))), refused_backup(&cluster));
     let text = format!("the read was not confirmed by a quorum within {READ_TIMEOUT:?}; try again");
     assert_eq!(read, Err(ApiError::new(ErrorKind::NoQuorum, text).with_leader(Some(LEADER))));
@@ -294,13 +294,13 @@ async fn a_lease_ends_with_the_promises_of_a_majority_in_its_own_term() {
     let term = node.status().term;
     let clock = node.peers.clock;
     for follower in &cluster.followers {
-        assert!(node.answers_within(WAIT_MAX, follower.id).await);
+        assert!(node.responds_within(WAIT_MAX, follower.id).await);
     }
     let (loyal, silent) = cluster.followers.split_first().unwrap();
-    silent.iter().for_each(|follower| follower.answer(Answers::Nothing));
+    silent.iter().for_each(|follower| follower.respond_to(RespondsTo::Nothing));
     // From now on, only the leader and one follower promise more. The longer this takes, the greater the difference.
     tokio::time::sleep(Duration::from_millis(50)).await;
-    assert!(node.answers_within(WAIT_MAX, loyal.id).await);
+    assert!(node.responds_within(WAIT_MAX, loyal.id).await);
 
     let acknowledged = |follower: &Follower, term| node.peers.get(follower.id).state().acknowledged(term);
     let promised = silent.iter().map(|follower| acknowledged(follower, term).unwrap().lease_end).max().unwrap();

@@ -113,7 +113,7 @@ async fn responses_without_disk_space_wait_for_the_release() {
 
 /// Ending the hold writes no entry here, so the proposer does not delay the response.
 #[tokio::test]
-async fn a_repetition_waits_for_the_release_if_the_end_of_a_hold_beside_it_finds_no_room() {
+async fn a_retry_waits_for_the_release_if_the_end_of_a_hold_beside_it_finds_no_room() {
     let cluster = Cluster::start(2).await;
     let log_index = cluster.write(vec![buy("first"), hold()]).await.log_index;
     for follower in &cluster.followers {

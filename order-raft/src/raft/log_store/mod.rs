@@ -5,10 +5,10 @@
 //! [`LogStore::open`]). A sync mark beside the database shows on the next start whether anything durable was lost. The
 //! [parent module](super) follows an entry through these steps, and lists the invariants. Start with `append`.
 
+mod alignment;
 mod database;
 mod file_watch;
 mod flusher;
-mod meeting;
 mod recent;
 pub(crate) mod salvaged;
 pub mod stopped;

@@ -133,9 +133,9 @@ impl Postgres {
         arguments.extend(SETTINGS.iter().flat_map(|setting| ["-c", setting]));
         let log = self.directory.path().join(format!("s{server}.log"));
         self.servers.push(child::start(&self.wrapper, &self.programs.join("postgres"), arguments, &log)?);
-        let answers = || async { self.sql_of(server, "SELECT 1").await.ok() };
+        let responds = || async { self.sql_of(server, "SELECT 1").await.ok() };
         let log_text = || fs::read_to_string(&log).unwrap_or_default();
-        wait_until("PostgreSQL answers", answers)
+        wait_until("PostgreSQL answers", responds)
             .await
             .with_context(|| format!("PostgreSQL did not start:\n{}", log_text()))?;
         Ok(())
@@ -181,7 +181,7 @@ impl Postgres {
     }
 
     async fn wait_for(&self, what: &str, query: &str) -> Result<()> {
-        wait_until(what, || async { self.sql(query).await.ok().filter(|answer| answer == "t") }).await.map(drop)
+        wait_until(what, || async { self.sql(query).await.ok().filter(|response| response == "t") }).await.map(drop)
     }
 
     /// Runs statements on the primary, in one transaction, and returns their output.

@@ -8,7 +8,7 @@ use anyhow::anyhow;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Check {
     /// A client got a response that no fault explains.
-    Answers,
+    Responses,
     /// The committed log does not explain a response.
     Linearizability,
     /// `bazaar check` failed, or replicas store different data.
@@ -30,7 +30,7 @@ pub enum Check {
 impl Check {
     /// Whether the check covers a guarantee to clients.
     pub fn is_client_guarantee(self) -> bool {
-        matches!(self, Self::Answers | Self::Linearizability | Self::Orders)
+        matches!(self, Self::Responses | Self::Linearizability | Self::Orders)
     }
 
     /// Creates an error for this check.
@@ -47,7 +47,7 @@ impl Check {
 impl fmt::Display for Check {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {
-            Self::Answers => "unexpected answers",
+            Self::Responses => "unexpected answers",
             Self::Linearizability => "linearizability",
             Self::Orders => "orders on the replicas",
             Self::Recovery => "recovery",

@@ -197,7 +197,7 @@ impl Chaos {
             if self.has_failed(name).await? {
                 return Ok(false);
             }
-            if self.cluster.client().get(&ready).send().await.is_ok_and(|answer| answer.status().is_success()) {
+            if self.cluster.client().get(&ready).send().await.is_ok_and(|response| response.status().is_success()) {
                 return Ok(true);
             }
             sleep(POLL_INTERVAL).await;

@@ -480,7 +480,7 @@ impl Cluster {
         let process = self.processes.get_mut(&name).with_context(|| format!("{name} was not started"))?;
         let deadline = Instant::now() + WAIT_MAX;
         loop {
-            if self.client.get(&url).send().await.is_ok_and(|answer| answer.status() == StatusCode::OK) {
+            if self.client.get(&url).send().await.is_ok_and(|response| response.status() == StatusCode::OK) {
                 return Ok(());
             }
             if let Some(status) = process.try_wait()? {

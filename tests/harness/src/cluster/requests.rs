@@ -240,6 +240,6 @@ impl Cluster {
 }
 
 async fn read(request: reqwest::RequestBuilder) -> Result<(StatusCode, Value)> {
-    let answer = openapi::send(request).await?;
-    Ok((answer.status(), answer.json().await?))
+    let response = openapi::send(request).await?;
+    Ok((response.status(), response.json().await?))
 }

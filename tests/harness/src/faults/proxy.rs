@@ -25,7 +25,7 @@ const CHUNK_BYTES: usize = 16 * 1024;
 /// After this pause the client is assumed to have sent a complete request and to wait for the response.
 const REQUEST_END_PAUSE: Duration = Duration::from_millis(20);
 /// How long responses to delayed requests are read and discarded.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The timeout for a late delivery, measured from the client's disconnection.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -152,14 +152,14 @@ impl Forwarder {
         let (mut from_client, mut to_client) = client.into_split();
         let (mut from_server, mut to_server) = self.server().await?.into_split();
         let requests = async { anyhow::Ok(copy(&mut from_client, &mut to_server).await?) };
-        let answers = async {
+        let responses = async {
             if timeout(after, copy(&mut from_server, &mut to_client)).await.is_err() {
                 self.count();
             }
             Ok(to_client.shutdown().await?)
         };
-        let (requests, answers) = tokio::join!(requests, answers);
-        requests.map(drop).and(answers)
+        let (requests, responses) = tokio::join!(requests, responses);
+        requests.map(drop).and(responses)
     }
 
     async fn replay(self, client: TcpStream, after: Duration) -> Result<()> {
@@ -192,10 +192,10 @@ impl Forwarder {
 
     async fn hold(self, mut client: TcpStream, time: Duration) -> Result<()> {
         let mut server = self.server().await?;
-        self.pass_until_answered(&mut client, &mut server).await?;
+        self.pass_until_response(&mut client, &mut server).await?;
         let mut stored = Vec::new();
         let mut chunk = vec![0; CHUNK_BYTES];
-        let mut read_timeout = ANSWER_TIMEOUT;
+        let mut read_timeout = RESPONSE_TIMEOUT;
         while let Ok(Ok(length @ 1..)) = timeout(read_timeout, client.read(&mut chunk)).await {
             stored.extend_from_slice(&chunk[..length]);
             if stored.len() > STORED_MAX {
@@ -214,18 +214,18 @@ impl Forwarder {
 
     /// Forwards both directions until the server has sent something: a greeting that the client waits for, or the response to
     /// the first request.
-    async fn pass_until_answered(&self, client: &mut TcpStream, server: &mut TcpStream) -> Result<()> {
+    async fn pass_until_response(&self, client: &mut TcpStream, server: &mut TcpStream) -> Result<()> {
         let mut sent = vec![0; CHUNK_BYTES];
-        let mut answered = vec![0; CHUNK_BYTES];
+        let mut response = vec![0; CHUNK_BYTES];
         loop {
             tokio::select! {
                 length = client.read(&mut sent) => match length? {
                     0 => bail!("the client closed the connection"),
                     length => server.write_all(&sent[..length]).await?,
                 },
-                length = server.read(&mut answered) => match length? {
+                length = server.read(&mut response) => match length? {
                     0 => bail!("the server closed the connection"),
-                    length => return Ok(client.write_all(&answered[..length]).await?),
+                    length => return Ok(client.write_all(&response[..length]).await?),
                 },
             }
         }
@@ -238,7 +238,7 @@ impl Forwarder {
         }
         server.write_all(stored).await?;
         self.count();
-        let _ = timeout(ANSWER_TIMEOUT, tokio::io::copy(&mut server, &mut tokio::io::sink())).await;
+        let _ = timeout(RESPONSE_TIMEOUT, tokio::io::copy(&mut server, &mut tokio::io::sink())).await;
         reset(server)
     }
 }
@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn after_a_half_close_requests_arrive_and_answers_do_not() -> Result<()> {
+    async fn after_a_half_close_requests_arrive_and_responses_do_not() -> Result<()> {
         let (proxy, mut received) = proxy_with(ProxyFault::HalfClose(SOON)).await?;
         let mut client = TcpStream::connect(proxy.address).await?;
         client.write_all(b"a").await?;

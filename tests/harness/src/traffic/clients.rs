@@ -96,7 +96,7 @@ pub(super) async fn repeat<F: Future<Output = Result<()>>>(
 }
 
 /// Sends a trade until it is accepted or rejected; returns whether it was accepted.
-async fn send_until_answered(endpoint: &Endpoint, orders: &[Order]) -> Result<bool> {
+async fn send_until_resolved(endpoint: &Endpoint, orders: &[Order]) -> Result<bool> {
     let sent = Instant::now();
     loop {
         match endpoint.recorder.trade(orders).await {
@@ -104,8 +104,8 @@ async fn send_until_answered(endpoint: &Endpoint, orders: &[Order]) -> Result<bo
                 endpoint.add(Counter::Rejections);
                 return Ok(false);
             }
-            answer => {
-                if endpoint.record_result(Counter::Trades, answer)?.is_some() {
+            response => {
+                if endpoint.record_result(Counter::Trades, response)?.is_some() {
                     endpoint.note_trade(sent);
                     return Ok(true);
                 }
@@ -120,9 +120,9 @@ async fn trade(endpoint: Arc<Endpoint>, number: u64) -> Result<()> {
     let side = if number.is_multiple_of(2) { "sell" } else { "buy" };
     let stock = ROUND[usize::try_from(number)? % ROUND.len()];
     let order = [Order { key: format!("{}/{number}", endpoint.recorder.name()), stock, side, quantity: 1 }];
-    send_until_answered(&endpoint, &order).await?;
+    send_until_resolved(&endpoint, &order).await?;
     if number.is_multiple_of(RESEND_EVERY) {
-        send_until_answered(&endpoint, &order).await?;
+        send_until_resolved(&endpoint, &order).await?;
     }
     Ok(())
 }
@@ -130,7 +130,7 @@ async fn trade(endpoint: Arc<Endpoint>, number: u64) -> Result<()> {
 /// Buys two stocks in one batch.
 async fn trade_pair(endpoint: Arc<Endpoint>, number: u64) -> Result<()> {
     let key = |stock| format!("{}/pair/{number}/{stock}", endpoint.recorder.name());
-    send_until_answered(&endpoint, &PAIR.map(|stock| Order { key: key(stock), stock, side: "buy", quantity: 1 }))
+    send_until_resolved(&endpoint, &PAIR.map(|stock| Order { key: key(stock), stock, side: "buy", quantity: 1 }))
         .await
         .map(drop)
 }
@@ -140,7 +140,7 @@ async fn trade_batch(endpoint: Arc<Endpoint>, number: u64) -> Result<()> {
     let key = |item| format!("{}/batch/{number}/{item}", endpoint.recorder.name());
     let items = (0..LARGE_BATCH).zip(PAIR.into_iter().cycle());
     let orders: Vec<_> = items.map(|(item, stock)| Order { key: key(item), stock, side: "buy", quantity: 1 }).collect();
-    send_until_answered(&endpoint, &orders).await.map(drop)
+    send_until_resolved(&endpoint, &orders).await.map(drop)
 }
 
 /// Buys most of the scarce stock and sells it again. Retries some purchases, accepted or not.
@@ -148,13 +148,13 @@ async fn trade_scarce(endpoint: Arc<Endpoint>, number: u64) -> Result<()> {
     let key = |side| format!("{}/most/{number}/{side}", endpoint.recorder.name());
     let [purchase, sale] =
         ["buy", "sell"].map(|side| [Order { key: key(side), stock: SCARCE, side, quantity: SCARCE_QUANTITY }]);
-    let bought = send_until_answered(&endpoint, &purchase).await?;
+    let bought = send_until_resolved(&endpoint, &purchase).await?;
     tokio::time::sleep(LOOKUP_PAUSE).await;
     if bought {
-        send_until_answered(&endpoint, &sale).await?;
+        send_until_resolved(&endpoint, &sale).await?;
     }
     if number.is_multiple_of(RESEND_EVERY) {
-        send_until_answered(&endpoint, &purchase).await?;
+        send_until_resolved(&endpoint, &purchase).await?;
     }
     Ok(())
 }
@@ -163,7 +163,7 @@ async fn trade_scarce(endpoint: Arc<Endpoint>, number: u64) -> Result<()> {
 async fn resend(endpoint: Arc<Endpoint>, number: u64) -> Result<()> {
     let accepted = endpoint.recorder.history().accepted_order(number);
     if let Some(order) = accepted {
-        send_until_answered(&endpoint, &[order]).await?;
+        send_until_resolved(&endpoint, &[order]).await?;
     }
     Ok(())
 }

@@ -86,7 +86,7 @@ impl ClientErrors {
         let text = || errors.iter().map(|error| format!("{error:#}")).collect::<Vec<_>>().join("\n");
         match &errors[..] {
             [] => Ok(()),
-            _ => Err(anyhow!(text()).context(Check::Answers)),
+            _ => Err(anyhow!(text()).context(Check::Responses)),
         }
     }
 
@@ -137,7 +137,7 @@ pub struct Endpoint {
 #[derive(Debug, Default)]
 struct TradeTiming {
     /// When the newest response to a trade arrived.
-    last_answer: Option<Instant>,
+    last_response: Option<Instant>,
     /// Longest time between two responses.
     longest_pause: Duration,
     /// When the newest completed trade was first sent.
@@ -210,8 +210,8 @@ impl Endpoint {
     }
 
     /// Counts a response. Returns `None` for a failure that is allowed here.
-    pub(super) fn record_result<T>(&self, counter: Counter, answer: Result<T, RequestError>) -> Result<Option<T>> {
-        let error = match answer {
+    pub(super) fn record_result<T>(&self, counter: Counter, response: Result<T, RequestError>) -> Result<Option<T>> {
+        let error = match response {
             Ok(shown) => {
                 self.add(counter);
                 return Ok(Some(shown));
@@ -245,7 +245,7 @@ impl Endpoint {
         let mut timing = self.timing.lock();
         let now = Instant::now();
         timing.newest_sent = timing.newest_sent.max(Some(first_sent));
-        timing.longest_pause = timing.longest_pause.max(timing.last_answer.map_or(Duration::ZERO, |last| now - last));
-        timing.last_answer = Some(now);
+        timing.longest_pause = timing.longest_pause.max(timing.last_response.map_or(Duration::ZERO, |last| now - last));
+        timing.last_response = Some(now);
     }
 }

@@ -34,7 +34,7 @@ use crate::{
 };
 
 /// The minimum number of responses of each kind that a test needs; with fewer it proves nothing.
-const ANSWERS_MIN: u64 = 20;
+const RESPONSES_MIN: u64 = 20;
 /// Most tests share the machine with several other clusters.
 const SHARED_PAUSE_FACTOR: u32 = 4;
 const COPY_LOG_EVERY: Duration = Duration::from_millis(50);
@@ -49,7 +49,7 @@ pub struct Traffic {
     endpoints: Vec<Arc<Endpoint>>,
     clients: JoinSet<()>,
     /// The hold that lasts for the whole test, if there is a shop.
-    lasting_hold: Option<shop::Basket>,
+    long_hold: Option<shop::Basket>,
     log: Arc<CommittedLog>,
     log_copiers: JoinSet<()>,
 }
@@ -70,7 +70,7 @@ impl Traffic {
             shared: Arc::new(shared),
             endpoints: Vec::new(),
             clients: JoinSet::new(),
-            lasting_hold: None,
+            long_hold: None,
             log: Arc::default(),
             log_copiers: JoinSet::new(),
         }
@@ -114,7 +114,7 @@ impl Traffic {
         let frontends = self.frontends();
         let opened =
             timeout(WAIT_MAX, shop::open(frontends.first().context("the shop needs a frontend")?, catalog_url));
-        self.lasting_hold = Some(opened.await.context("the shop did not open in time")??);
+        self.long_hold = Some(opened.await.context("the shop did not open in time")??);
         frontends.iter().for_each(|endpoint| shop::spawn(endpoint, &mut self.clients));
         Ok(())
     }
@@ -268,11 +268,11 @@ impl Traffic {
         self.wait_trades_and_lookups().await?;
         for endpoint in &self.endpoints {
             for counter in endpoint.required {
-                endpoint.wait_count(*counter, ANSWERS_MIN).await?;
+                endpoint.wait_count(*counter, RESPONSES_MIN).await?;
             }
         }
         let frontends = self.frontends();
-        if self.lasting_hold.is_some() {
+        if self.long_hold.is_some() {
             for counter in Counter::SHOP {
                 frontends[0].wait_count(*counter, 1).await?;
             }
@@ -282,10 +282,10 @@ impl Traffic {
             while let Some(ended) = self.clients.join_next().await {
                 ended?;
             }
-            if let Some(hold) = &self.lasting_hold {
+            if let Some(hold) = &self.long_hold {
                 shop::close(&frontends[0], hold).await?;
             }
-            clients::read_all_orders(&frontends[0]).await.context(Check::Answers)
+            clients::read_all_orders(&frontends[0]).await.context(Check::Responses)
         });
         self.shared.fail_fast(async { all_ended.await.context("a client did not stop in time")? }).await
     }

@@ -52,7 +52,7 @@ pub(super) async fn close(endpoint: &Arc<Endpoint>, hold: &Basket) -> Result<()>
     let status = hold.confirm(endpoint, 1).await?.status;
     ensure!(
         status == BasketState::Confirmed,
-        Check::Answers.failed(format!("a hold of {LONG_HOLD:?} is already {status:?}"))
+        Check::Responses.failed(format!("a hold of {LONG_HOLD:?} is already {status:?}"))
     );
     for number in 0..ACCOUNTS.len() as u64 {
         browse(Arc::clone(endpoint), number).await?;
@@ -84,7 +84,7 @@ async fn buy_quickly(endpoint: Arc<Endpoint>, number: u64) -> Result<()> {
     };
     ensure!(
         basket.status != BasketState::Expired,
-        Check::Answers.failed(format!("a hold of {LONG_HOLD:?} has expired: {basket:?}"))
+        Check::Responses.failed(format!("a hold of {LONG_HOLD:?} has expired: {basket:?}"))
     );
     basket.give_back(endpoint).await
 }

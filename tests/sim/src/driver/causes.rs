@@ -54,9 +54,9 @@ pub(super) fn check_errors(faults: &Faults<'_>, started: Duration, healed: Optio
     for exchange in faults.clients.history().iter().filter(|exchange| exchange.began > started) {
         let Exchange { began, ended, .. } = *exchange;
         let is_during = |kinds: &[Fault]| {
-            let mut lasting =
+            let mut persistent =
                 periods.iter().filter(|it| it.began <= ended && began.saturating_sub(AFTERMATH) <= it.ended);
-            lasting.any(|period| kinds.contains(&period.fault))
+            persistent.any(|period| kinds.contains(&period.fault))
         };
         // Faults overlap, and the cluster needs time after each, so they count as one outage until it is healthy.
         let is_in_outage =

@@ -19,7 +19,7 @@ const LEGACY_PARAMETERS: [&str; 2] = ["stock_name", "order_no"];
 const LEGACY_FIELD: &str = r#""order_no":"#;
 
 #[derive(Debug)]
-pub struct Answer<'a> {
+pub struct Reply<'a> {
     pub status: u16,
     pub headers: &'a HeaderMap,
     pub body: &'a [u8],
@@ -73,32 +73,32 @@ impl Document {
         self.value["paths"].as_object().into_iter().flatten().map(|(path, item)| (path.as_str(), item))
     }
 
-    pub fn check(&self, method: &str, url: &Url, answer: &Answer<'_>) -> Result<()> {
+    pub fn check(&self, method: &str, url: &Url, reply: &Reply<'_>) -> Result<()> {
         let path = url.path();
         let is_legacy = LEGACY_PATHS.contains(&path)
             || url.query_pairs().any(|(name, _)| LEGACY_PARAMETERS.contains(&&*name))
-            || String::from_utf8_lossy(answer.body).contains(LEGACY_FIELD);
+            || String::from_utf8_lossy(reply.body).contains(LEGACY_FIELD);
         if path == "/" || PAGES.iter().any(|page| path.starts_with(page)) || is_legacy {
             return Ok(());
         }
         // The public listener ignores a trailing slash.
-        let without_slash = || self.item(path.strip_suffix('/').filter(|_| answer.status != 404)?);
+        let without_slash = || self.item(path.strip_suffix('/').filter(|_| reply.status != 404)?);
         let Some(item) = self.item(path).or_else(without_slash) else {
-            return check_rejection(answer, 404, "not_found");
+            return check_rejection(reply, 404, "not_found");
         };
         let is_head = method.eq_ignore_ascii_case("head");
         let described = if is_head { &item["get"] } else { &item[method.to_ascii_lowercase()] };
         if described.is_null() {
-            return check_rejection(answer, 405, "method_not_allowed");
+            return check_rejection(reply, 405, "method_not_allowed");
         }
-        let response = &described["responses"][answer.status.to_string()];
+        let response = &described["responses"][reply.status.to_string()];
         ensure!(response.is_object(), "the status is not documented");
-        if answer.status >= 400 {
-            check_error(method, response, answer)?;
+        if reply.status >= 400 {
+            check_error(method, response, reply)?;
         }
         let response = self.resolved(response)?;
-        self.check_headers(response, answer.headers)?;
-        if is_head { Ok(()) } else { self.check_body(&response["content"], answer) }
+        self.check_headers(response, reply.headers)?;
+        if is_head { Ok(()) } else { self.check_body(&response["content"], reply) }
     }
 
     /// Finds the description of a path: an exact match first, then templates with parameters.
@@ -141,20 +141,20 @@ impl Document {
         Ok(())
     }
 
-    fn check_body(&self, content: &Value, answer: &Answer<'_>) -> Result<()> {
+    fn check_body(&self, content: &Value, reply: &Reply<'_>) -> Result<()> {
         let Some(described) = content.as_object() else {
-            ensure!(answer.body.is_empty(), "the answer has a body, but none is documented");
+            ensure!(reply.body.is_empty(), "the answer has a body, but none is documented");
             return Ok(());
         };
-        let found = answer.headers.get("content-type").context("the header Content-Type is missing")?.to_str()?;
-        if found == "application/problem+json" && answer.status >= 400 {
+        let found = reply.headers.get("content-type").context("the header Content-Type is missing")?.to_str()?;
+        if found == "application/problem+json" && reply.status >= 400 {
             let problem = json!({"$ref": "#/components/schemas/Problem"});
-            return self.validate(&problem, &serde_json::from_slice(answer.body)?);
+            return self.validate(&problem, &serde_json::from_slice(reply.body)?);
         }
         let content = described.get(found).with_context(|| format!("the media type {found} is not documented"))?;
         let value = match found {
-            "application/json" => serde_json::from_slice(answer.body)?,
-            _ if found.starts_with("text/") => json!(std::str::from_utf8(answer.body)?),
+            "application/json" => serde_json::from_slice(reply.body)?,
+            _ if found.starts_with("text/") => json!(std::str::from_utf8(reply.body)?),
             _ => return Ok(()),
         };
         self.validate(&content["schema"], &value)
@@ -178,17 +178,17 @@ fn forbid_other_fields(schema: &mut Value) {
 
 /// All operations share one error schema. This checks the operation-specific part: the error kinds listed in the
 /// response description.
-fn check_error(method: &str, response: &Value, answer: &Answer<'_>) -> Result<()> {
+fn check_error(method: &str, response: &Value, reply: &Reply<'_>) -> Result<()> {
     for (header, status) in [("retry-after", 503), ("allow", 405), ("www-authenticate", 401)] {
-        let is_expected = answer.status == status;
-        ensure!(answer.headers.contains_key(header) == is_expected, "{header} belongs to the status {status}");
+        let is_expected = reply.status == status;
+        ensure!(reply.headers.contains_key(header) == is_expected, "{header} belongs to the status {status}");
     }
-    if answer.body.is_empty() {
+    if reply.body.is_empty() {
         return Ok(());
     }
-    let body: Value = serde_json::from_slice(answer.body)?;
+    let body: Value = serde_json::from_slice(reply.body)?;
     let (error, status) = if body["error"].is_object() { (&body["error"], "code") } else { (&body, "status") };
-    ensure!(error[status] == answer.status, "the body has another status");
+    ensure!(error[status] == reply.status, "the body has another status");
     let kinds = response["description"].as_str().context("no description")?;
     let names = |kind: &str| kinds.contains(&format!("`{kind}`"));
     let kind = error["kind"].as_str().context("the error has no kind")?;
@@ -201,14 +201,14 @@ fn check_error(method: &str, response: &Value, answer: &Answer<'_>) -> Result<()
 }
 
 /// Checks the response to a request for an undocumented path or method.
-fn check_rejection(answer: &Answer<'_>, status: u16, kind: &str) -> Result<()> {
-    if answer.status != status {
+fn check_rejection(reply: &Reply<'_>, status: u16, kind: &str) -> Result<()> {
+    if reply.status != status {
         bail!("the path or method is not documented, so {status} {kind} was expected");
     }
-    if answer.body.is_empty() {
+    if reply.body.is_empty() {
         return Ok(());
     }
-    let body: Value = serde_json::from_slice(answer.body)?;
+    let body: Value = serde_json::from_slice(reply.body)?;
     ensure!(body["error"]["kind"] == kind || body["kind"] == kind, "expected an error of the kind {kind}");
     Ok(())
 }

@@ -15,7 +15,7 @@ use reqwest::{
     header::{AUTHORIZATION, HeaderMap, HeaderValue},
 };
 
-pub use self::document::{Answer, Document};
+pub use self::document::{Document, Reply};
 use crate::wait::{POLL_INTERVAL, WAIT_MAX};
 
 /// Cached descriptions by listener; `None` if a listener has none.
@@ -75,8 +75,8 @@ impl SentRequest {
         let got = || format!("{method} {url} answered {status} {headers:?} {:.2000}", String::from_utf8_lossy(body));
         match self.description().await.with_context(got)? {
             Description::Of(document) => {
-                let answer = Answer { status: status.as_u16(), headers, body };
-                document.check(method.as_str(), url, &answer).with_context(got)
+                let reply = Reply { status: status.as_u16(), headers, body };
+                document.check(method.as_str(), url, &reply).with_context(got)
             }
             Description::None => Ok(()),
             // A client that may not read the description may not read anything else either.
@@ -160,7 +160,7 @@ mod tests {
     use super::*;
 
     /// Gets an undocumented path from a listener whose description is empty, or has this status instead.
-    async fn answer_of(refusal: Option<StatusCode>, asks_for_token: bool, token: Option<&str>) -> Result<Response> {
+    async fn response_of(refusal: Option<StatusCode>, asks_for_token: bool, token: Option<&str>) -> Result<Response> {
         let describe = move |headers: HeaderMap| async move {
             if asks_for_token && !headers.contains_key(AUTHORIZATION) {
                 return Err(StatusCode::UNAUTHORIZED);
@@ -181,19 +181,19 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn answers_are_checked_unless_the_listener_has_no_description() {
-        assert!(answer_of(None, false, None).await.is_err(), "the path is not documented");
+    async fn responses_are_checked_unless_the_listener_has_no_description() {
+        assert!(response_of(None, false, None).await.is_err(), "the path is not documented");
         assert!(
-            answer_of(None, true, Some("token")).await.is_err(),
+            response_of(None, true, Some("token")).await.is_err(),
             "the description is read with the token of the request"
         );
-        assert!(answer_of(None, true, None).await.is_err(), "a client without a token got an answer");
-        assert!(answer_of(Some(StatusCode::INTERNAL_SERVER_ERROR), false, None).await.is_err());
-        assert!(answer_of(Some(StatusCode::NOT_FOUND), false, None).await.is_ok());
+        assert!(response_of(None, true, None).await.is_err(), "a client without a token got an answer");
+        assert!(response_of(Some(StatusCode::INTERNAL_SERVER_ERROR), false, None).await.is_err());
+        assert!(response_of(Some(StatusCode::NOT_FOUND), false, None).await.is_ok());
     }
 
     #[tokio::test]
-    async fn answers_of_an_exited_process_are_not_checked() {
+    async fn responses_of_an_exited_process_are_not_checked() {
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         // macOS does not respond on a port that is only bound, but refuses on a connected one.

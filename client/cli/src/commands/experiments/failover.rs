@@ -226,8 +226,8 @@ impl Report for FailoverReport {
             rounds += &format!("\n\nthe slowest failover, in round {number}, counted from the fault:\n{steps}");
         }
         let mut checks = self.comparison.to_text(colour);
-        for complaint in self.rounds.iter().flat_map(|round| &round.clients.problems) {
-            checks += &format!("\n! {}", wrapped(complaint, COLUMNS - 2).replace('\n', "\n  "));
+        for problem in self.rounds.iter().flat_map(|round| &round.clients.problems) {
+            checks += &format!("\n! {}", wrapped(problem, COLUMNS - 2).replace('\n', "\n  "));
         }
         let pause =
             format!("trades were interrupted for {:.1} ms (median), at most {:.1} ms", self.median_ms, self.max_ms);
@@ -260,8 +260,8 @@ pub async fn run(context: &Context, args: FailoverArgs) -> Result<()> {
         write_file(directory, "failover.svg", report.charts())?;
     }
     let kept = format!("the acknowledged orders are in {}", experiment.records.display());
-    if let Some(complaint) = report.rounds.iter().find_map(|round| round.clients.complaint()) {
-        bail!("{complaint}; {kept}");
+    if let Some(problem) = report.rounds.iter().find_map(|round| round.clients.problem_summary()) {
+        bail!("{problem}; {kept}");
     }
     ensure!(report.comparison.ok, "some checks failed; see the rows marked FAIL; {kept}");
     let _ = std::fs::remove_file(&experiment.records);

@@ -109,8 +109,8 @@ pub async fn run(context: &Context, args: WorkloadArgs) -> Result<()> {
     let policy = if args.prob > 0.0 { Policy::Ask } else { Policy::ReadOnly };
     let (report, signal) = args.stocks.run(context, Needs { wait: retry_budget, ..policy.into() }, workload).await?;
     context.printer.print(&report);
-    match report.complaint() {
-        Some(complaint) => bail!(complaint),
+    match report.problem_summary() {
+        Some(problem) => bail!(problem),
         // Ctrl-C is a failure, so that it also ends a script that runs this command.
         None if signal.is_some_and(|signal| signal != SignalKind::terminate()) => {
             bail!(CliError::new(Exit::Interrupted, "interrupted; all orders so far are correct"))

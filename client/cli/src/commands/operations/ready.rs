@@ -93,8 +93,8 @@ pub(super) async fn wait(context: &Context, process: &Frontend, goal: Goal, time
             };
             // Choosing among several frontends has its own timeout.
             process.choose().await;
-            let answer = tokio::time::timeout(LOOK_TIMEOUT, ask).await.unwrap_or(Err(Failure::Timeout));
-            let Err(failure) = answer else { return Ok(()) };
+            let result = tokio::time::timeout(LOOK_TIMEOUT, ask).await.unwrap_or(Err(Failure::Timeout));
+            let Err(failure) = result else { return Ok(()) };
             let url = process.url();
             if failure.is_denied() {
                 bail!(CliError::caused_by(&failure, format!("cannot access {url}: {}", with_hint(&failure))));

@@ -183,7 +183,7 @@ pub enum Action {
         checks: Vec<HealthCheck>,
     },
     /// The frontend got the first trade response from the new leader.
-    TradeAnswered,
+    TradeAcknowledged,
 }
 
 impl fmt::Display for Step {
@@ -222,7 +222,7 @@ impl fmt::Display for Step {
             Action::TradesStalled => write!(f, "trades began to wait, because {replica} did not respond"),
             Action::RouteLost => write!(f, "the frontend stopped sending trades to {replica}"),
             Action::RouteFound { checks } => write!(f, "frontend: {}", HealthCheck::describe(checks)),
-            Action::TradeAnswered => write!(f, "{replica} acknowledged its first trade"),
+            Action::TradeAcknowledged => write!(f, "{replica} acknowledged its first trade"),
         }
     }
 }
@@ -264,7 +264,7 @@ impl Step {
 enum Phase {
     Cause,
     Candidacy,
-    Answer,
+    Vote,
     Victory,
     FirstCommit,
 }
@@ -379,7 +379,7 @@ impl Failover {
                     (event.term + 1, Phase::Cause)
                 }
                 Action::Stood { term } => (term, Phase::Candidacy),
-                Action::Voted { term, .. } | Action::Refused { term, .. } => (term, Phase::Answer),
+                Action::Voted { term, .. } | Action::Refused { term, .. } => (term, Phase::Vote),
                 Action::Elected { term } => (term, Phase::Victory),
                 Action::Ready => (event.term, Phase::FirstCommit),
                 _ => continue,

@@ -147,7 +147,7 @@ fn each_failover_has_only_its_own_steps() {
 }
 
 #[test]
-fn the_parts_of_a_pause_add_up_even_if_the_client_saw_an_old_answer_late() {
+fn the_parts_of_a_pause_add_up_even_if_the_client_saw_an_old_response_late() {
     let failover = failovers(crash()).remove(0);
     let parts = |gap: Gap| [gap.detect_ms, gap.elect_ms, gap.first_commit_ms, gap.re_route_ms].map(Option::unwrap);
     assert_eq!(parts(failover.split((9_000.0, 9_012.0))), [2.0, 4.0, 3.0, 3.0]);

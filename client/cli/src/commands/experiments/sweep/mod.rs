@@ -188,10 +188,10 @@ async fn measure(
 async fn run_load(frontend: &Frontend, cache: Cache, plan: Plan, signals: &mut Signals) -> Result<LoadReport> {
     let (report, signal) = Load::start(frontend, plan).await?.finish(signals).await?;
     ensure!(signal.is_none(), CliError::new(Exit::Interrupted, "interrupted; there are no results"));
-    if let Some(complaint) = report.complaint() {
+    if let Some(problem) = report.problem_summary() {
         // Print the report, without colour, because it has the details and the keys of trades with an unknown outcome.
         print_note(&report.to_text(false));
-        bail!(complaint);
+        bail!(problem);
     }
     // A frontend without a cache marks every lookup as a bypass, and never as a hit or a miss.
     let has_cache = report.cache.hit + report.cache.miss > 0;

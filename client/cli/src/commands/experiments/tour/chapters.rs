@@ -147,7 +147,7 @@ impl Tour<'_> {
         let reason = load.problems.first().map(|failure| format!(" ({failure})")).unwrap_or_default();
         self.guarantee(
             "trades do not fail when the leader crashes",
-            load.complaint().is_none(),
+            load.problem_summary().is_none(),
             format!("{succeeded} trades succeeded, {others}{reason}"),
         );
         self.acknowledged.append(&mut load.orders);

@@ -311,7 +311,7 @@ mod tests {
 
     /// The response of a replica that sends these chunks, then ends the body or aborts the connection.
     async fn response(chunks: Vec<Bytes>, aborts: bool) -> Response {
-        let (answered, seen) = oneshot::channel();
+        let (responded, seen) = oneshot::channel();
         let end = async move {
             let _ = seen.await;
             if aborts { Err(io::Error::other("the replica died")) } else { Ok(Bytes::new()) }
@@ -322,7 +322,7 @@ mod tests {
         let admin = serve(Router::new().route("/admin/backup", get(response))).await;
         let config = ReplicaConfig { id: 1, service: admin.clone(), peers: admin.clone(), admin };
         let response = Replica::new(&config, &Caller::new()).backup().await.unwrap();
-        answered.send(()).unwrap();
+        responded.send(()).unwrap();
         response
     }
 

@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unreachable_replica_fails_unless_it_is_allowed_and_another_answers() {
+    fn an_unreachable_replica_fails_unless_it_is_allowed_and_another_responds() {
         let counts = vec![(1, Ok(3)), (2, Err(anyhow!("refused")))];
         assert!(!reachable_row(&counts, false).passed);
         let allowed = reachable_row(&counts, true);

@@ -65,7 +65,7 @@ mod tests {
 
     /// Returns the purged entry, the last entry and the term after a restart. The log has entries 0 to 5 of term 2,
     /// and its commit index is 2.
-    fn after_meeting(last: LogId) -> io::Result<(Option<LogId>, Option<LogId>, u64)> {
+    fn after_alignment(last: LogId) -> io::Result<(Option<LogId>, Option<LogId>, u64)> {
         let directory = tempfile::tempdir().unwrap();
         let open = || LogStore::open(&directory.path().join("raft"), |fault| panic!("{fault}")).unwrap();
         let own = RaftId::initial(1);
@@ -83,19 +83,19 @@ mod tests {
 
     #[test]
     fn a_log_that_has_the_last_entry_of_the_state_keeps_all_its_entries() {
-        assert_eq!(after_meeting(log_id(2, 4)).unwrap(), (None, Some(log_id(2, 5)), 2));
+        assert_eq!(after_alignment(log_id(2, 4)).unwrap(), (None, Some(log_id(2, 5)), 2));
     }
 
     #[test]
     fn a_log_that_is_shorter_or_ends_in_uncommitted_entries_begins_after_the_state() {
         for last in [log_id(2, 9), log_id(3, 9), log_id(3, 4), log_id(3, 3)] {
-            assert_eq!(after_meeting(last).unwrap(), (Some(last), None, last.leader_id.term));
+            assert_eq!(after_alignment(last).unwrap(), (Some(last), None, last.leader_id.term));
         }
     }
 
     #[test]
     fn a_state_of_another_history_takes_no_committed_entry() {
         let expected = Fault::new(FaultKind::Diverged, "its state contradicts entry 2 of its log, which is committed");
-        assert_eq!(Fault::from(after_meeting(log_id(3, 2)).unwrap_err()), expected);
+        assert_eq!(Fault::from(after_alignment(log_id(3, 2)).unwrap_err()), expected);
     }
 }
