@@ -61,7 +61,7 @@ async fn a_backup_taken_under_load_restores_orders_keys_and_digests() -> Result<
         let is = new.get(&(new.url() + &path)).await?;
         ensure!(was == is && is.0 == 200, "{was:?} became {is:?}");
     }
-    ensure!(new.trade(OLD_KEY, "S1", "buy", 3).await? == before, "a key from before the backup got another answer");
+    ensure!(new.trade(OLD_KEY, "S1", "buy", 3).await? == before, "a key from before the backup got another response");
     let (_, health) = new.get(&format!("{}/health", new.url_of(Name::Replica(1)))).await?;
     ensure!(health["data"]["orders"] == orders, "a key from before the backup traded again: {health}");
     let (status, response) = new.trade("after", "S1", "sell", 1).await?;

@@ -33,7 +33,7 @@ async fn a_key_sent_a_hundred_times_across_a_failover_trades_once() -> Result<()
     let first = &before[0];
     ensure!(first.0 == 200, "{first:?}");
     for response in before.iter().chain(&after) {
-        ensure!(response == first, "one key got two answers: {response:?} and {first:?}");
+        ensure!(response == first, "one key got two responses: {response:?} and {first:?}");
     }
     let stock = cluster.stock("S1").await?;
     ensure!(stock["quantity"] == LISTED_QUANTITY + 3 && stock["version"] == 2, "{stock}");

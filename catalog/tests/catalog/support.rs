@@ -282,8 +282,7 @@ impl RunningCatalog {
     }
 
     pub(crate) async fn until_ready(&self) {
-        eventually("lookups are answered", || async { (self.get("/readyz").await.status() == 200).then_some(()) })
-            .await;
+        eventually("lookups are served", || async { (self.get("/readyz").await.status() == 200).then_some(()) }).await;
     }
 
     pub(crate) async fn until_listed(&self) {

@@ -176,7 +176,7 @@ async fn raw(bazaar: &Bazaar, bytes: &[u8]) -> String {
             }
         }
     };
-    tokio::time::timeout(WAIT_MAX, read).await.expect("no answer in time");
+    tokio::time::timeout(WAIT_MAX, read).await.expect("no response in time");
     String::from_utf8_lossy(&response).into_owned()
 }
 

@@ -154,6 +154,6 @@ async fn an_accepted_write_does_not_fail_with_the_503_of_the_read_after_it() {
         let is_late = bazaar.shared.world().operations.is_empty() || response.text.contains("outcome unknown");
         (!is_late).then_some(response)
     };
-    let response = wait_until("the leader answers the write in time", attempt).await.unwrap();
+    let response = wait_until("the leader acknowledges the write in time", attempt).await.unwrap();
     response.assert_error(504, "outcome_unknown", "order 1 was accepted, but cannot be read");
 }

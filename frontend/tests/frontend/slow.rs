@@ -28,12 +28,12 @@ async fn a_trade_with_a_slow_body_is_408_and_not_executed() {
         let mut part = [0; 1_024];
         while !response.contains(&b'}') {
             let count = responses.read(&mut part).await.unwrap();
-            assert_ne!(count, 0, "closed without an answer");
+            assert_ne!(count, 0, "closed without a response");
             response.extend_from_slice(&part[..count]);
         }
         String::from_utf8_lossy(&response).into_owned()
     };
-    let response = tokio::time::timeout(TIMEOUT, responded).await.expect("an answer");
+    let response = tokio::time::timeout(TIMEOUT, responded).await.expect("a response");
     assert!(
         response.starts_with("HTTP/1.1 408 ") && response.contains("request body is arriving too slowly"),
         "{response}"

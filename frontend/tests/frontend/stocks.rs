@@ -148,7 +148,7 @@ async fn with_stale_ok_lookups_return_old_values_while_the_catalog_has_no_lease(
     assert_eq!(
         (current.header("x-cache"), current.header("x-consistency")),
         ("miss", ""),
-        "stale answers are not cached"
+        "stale responses are not cached"
     );
 }
 

@@ -34,7 +34,7 @@ impl Follower {
     }
 
     pub(crate) async fn sent(request: reqwest::RequestBuilder) -> Self {
-        let response = timeout(WAIT_MAX, openapi::open(request)).await.expect("an answer in time").unwrap();
+        let response = timeout(WAIT_MAX, openapi::open(request)).await.expect("a response in time").unwrap();
         assert_eq!(response.status(), 200);
         assert_eq!(response.headers()["content-type"], "text/event-stream");
         Self { response, text: String::new(), read: 0 }

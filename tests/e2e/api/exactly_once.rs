@@ -114,7 +114,7 @@ fn same_responses(responses: &[(reqwest::StatusCode, Value)]) -> Result<()> {
     let (status, body) = &responses[0];
     ensure!(*status == 200, "{status} {body}");
     for response in responses {
-        ensure!(response == &responses[0], "one key got two answers: {response:?} and {:?}", responses[0]);
+        ensure!(response == &responses[0], "one key got two responses: {response:?} and {:?}", responses[0]);
     }
     Ok(())
 }

@@ -50,7 +50,10 @@ async fn reading_all_stocks_leaves_the_thread_of_heartbeats_and_leases_free() ->
         let before = user_ticks(pid)?;
         let found = try_join_all((0..READERS).map(count_stocks)).await?;
         let after = user_ticks(pid)?;
-        ensure!(found == [STOCKS_MAX; READERS], "expected {STOCKS_MAX} stocks in each answer of {name}, got {found:?}");
+        ensure!(
+            found == [STOCKS_MAX; READERS],
+            "expected {STOCKS_MAX} stocks in each response of {name}, got {found:?}"
+        );
         let [main, total] = [after[0] - before[0], after[1] - before[1]];
         println!("{name}: the main thread has used {main} of {total} ticks");
         ensure!(2 * main < total, "the main thread of {name} has done most of the work: {main} of {total} ticks");

@@ -52,7 +52,7 @@ async fn the_entry_of_an_isolated_leader_is_overwritten_and_its_trade_happens_on
     let isolate = Running::start(&mut cluster.command(&["isolate", "leader"]))?;
     event(&cluster, old, "isolated").await?;
     // The frontend can give up before the election is over.
-    let order = wait_until("the trade is answered", || async {
+    let order = wait_until("the trade is acknowledged", || async {
         cluster.prepared.trade("k", "S0", "buy", 1).await.ok().filter(|(status, _)| *status == 200)
     });
     ensure!(order.await?.1["data"]["number"] == 1);

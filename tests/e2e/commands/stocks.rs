@@ -58,7 +58,7 @@ async fn a_removed_stock_stays_removed_after_a_restart_and_continues_when_it_is_
     // Clients sell more than was listed.
     succeeds(&cluster, "trade sell NewCo 400")?;
     let remove = "stocks remove NewCo --key gone";
-    ensure!(succeeds(&cluster, remove)? == "removed NewCo\n", "the answer differs");
+    ensure!(succeeds(&cluster, remove)? == "removed NewCo\n", "the response differs");
     let repeated = succeeds(&cluster, remove)?;
     ensure!(repeated.contains("duplicate key; nothing changed"), "{repeated}");
     fails(&cluster, "stocks remove NewCo", 5, "stock not found")?;

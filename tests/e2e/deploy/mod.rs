@@ -170,7 +170,7 @@ impl Project {
     async fn bought(&self, key: &str) -> Result<u64> {
         let (status, body) = self.buy(key).await?;
         ensure!(status == StatusCode::OK, "{status} {body}");
-        body["data"]["transaction_number"].as_u64().context("the answer has no order number")
+        body["data"]["transaction_number"].as_u64().context("the response has no order number")
     }
 
     async fn health(&self, replica: &str) -> Result<Value> {

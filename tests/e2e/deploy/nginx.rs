@@ -22,8 +22,8 @@ fn configuration(directory: &Path, guide: &str) -> String {
     let temporary = temporary.map(|kind| format!("{kind}_temp_path {directory}/nginx-{kind};\n")).concat();
     format!(
         "daemon off;\nmaster_process off;\npid {directory}/nginx.pid;\nerror_log stderr;\nevents {{}}\nhttp {{\n\
-         access_log off;\n{temporary}proxy_cache_path {directory}/nginx-cache keys_zone=answers:1m;\n\
-         proxy_cache answers;\nproxy_cache_valid any 1h;\n{guide}}}\n"
+         access_log off;\n{temporary}proxy_cache_path {directory}/nginx-cache keys_zone=responses:1m;\n\
+         proxy_cache responses;\nproxy_cache_valid any 1h;\n{guide}}}\n"
     )
 }
 
@@ -79,7 +79,7 @@ async fn behind_nginx_clients_need_a_token_no_response_is_stale_and_events_arriv
     // By default nginx buffers events. The frontend's response turns that off.
     ensure!(stream.until("first").await? == ["first"]);
     ensure!(quantity().await? == LISTED_QUANTITY - 1, "nginx returned the quantity from before the trade");
-    ensure!(get("/orders/by-key/first").await?.0 == 200, "nginx returned the answer from before the trade");
+    ensure!(get("/orders/by-key/first").await?.0 == 200, "nginx returned the response from before the trade");
 
     let stranger = Connector::load(cluster.certificate("ca.pem"), None)?.client_builder().build()?;
     let sale = json!({"name": "S1", "type": "sell", "quantity": 5000});

@@ -133,7 +133,7 @@ async fn a_replica_with_data_of_an_earlier_cluster_is_rejected() -> Result<()> {
     fs::write(cluster.data(name).with_extension("log"), "")?;
     cluster.launch(name, false)?;
     let health = format!("{}/health", cluster.url_of(name));
-    wait_until("the replica answers", || async { cluster.get(&health).await.ok() }).await?;
+    wait_until("the replica responds", || async { cluster.get(&health).await.ok() }).await?;
     trade(&cluster, "100").await?;
     let (_, found) = cluster.get(&health).await?;
     ensure!(found["data"]["role"] != "leader" && found["data"]["cluster_id"] == "test-cluster", "{found}");
@@ -197,7 +197,7 @@ async fn a_wiped_voter_cannot_lose_an_acknowledged_order() -> Result<()> {
     .await?;
     let health = |id| format!("{}/health", cluster.url_of(Name::Replica(id)));
     for id in [wiped, without] {
-        wait_until("the replica answers", || async { cluster.get(&health(id)).await.ok() }).await?;
+        wait_until("the replica responds", || async { cluster.get(&health(id)).await.ok() }).await?;
     }
     let before = cluster.get(&health(without)).await?.1["data"]["last_log_index"].clone();
     // The frontend retries each trade for a second, which is several times as long as an election.

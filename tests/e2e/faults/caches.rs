@@ -196,7 +196,7 @@ async fn without_a_quorum_only_stale_reads_succeed() -> Result<()> {
         binary_arguments,
         &log,
     )?;
-    let (body, consistency) = wait_until("a frontend with read_consistency = stale-ok answers", || async {
+    let (body, consistency) = wait_until("a frontend with read_consistency = stale-ok responds", || async {
         let (status, body, consistency) = lookup(&cluster, "/stocks/S1").await.ok()?;
         (status == StatusCode::OK).then_some((body, consistency))
     })
@@ -270,7 +270,7 @@ async fn changes_of_a_stock_reach_every_cache_before_they_are_acknowledged() -> 
         for stock in everywhere().await? {
             ensure!(stock["version"] == step + 1 && stock["quantity"] == LISTED_QUANTITY + 5 * quantity, "{stock}");
         }
-        ensure!(change(body).await? == receipt, "the same key got another answer");
+        ensure!(change(body).await? == receipt, "the same key got another response");
     }
     cluster.check(None).await.map(drop)
 }

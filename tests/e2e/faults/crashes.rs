@@ -94,7 +94,7 @@ async fn a_wiped_replica_waits_to_join_and_does_not_vote() -> Result<()> {
     cluster.launch(Name::Replica(wiped), false)?;
     let url = format!("{}/health", cluster.url_of(Name::Replica(wiped)));
     let health =
-        wait_until("the wiped replica answers", || async { cluster.get(&url).await.ok().map(|(_, health)| health) })
+        wait_until("the wiped replica responds", || async { cluster.get(&url).await.ok().map(|(_, health)| health) })
             .await?;
     ensure!(health["data"]["role"] == "joining", "{health}");
     ensure!(health["data"]["ready"] == false, "{health}");

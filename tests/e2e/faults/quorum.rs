@@ -50,7 +50,7 @@ async fn a_suspended_leader_returns_nothing_stale_when_it_resumes() -> Result<()
     // Query the old leader as soon as it can respond. It must not report the order as missing.
     let (status, body) = cluster.get(&format!("{}/orders/1", cluster.url_of(Name::Replica(suspended)))).await?;
     let has_stepped_back = ["not_leader", "no_leader", "no_quorum"].iter().any(|kind| body["error"]["kind"] == *kind);
-    ensure!(has_stepped_back || body["data"]["key"] == "meanwhile", "the old leader answers {status} {body}");
+    ensure!(has_stepped_back || body["data"]["key"] == "meanwhile", "the old leader returns {status} {body}");
     cluster.wait_ready(Name::Replica(suspended)).await?;
     cluster.check(None).await?;
     Ok(())

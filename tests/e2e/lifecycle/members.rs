@@ -108,8 +108,10 @@ async fn only_the_leader_decides_who_is_a_member() -> Result<()> {
     // The only replica that responds has never heard of replica 4.
     cluster.launch(Name::Replica(1), false)?;
     let members = format!("{}/admin/members", cluster.admin_url(1));
-    wait_until("replica 1 answers", || async { cluster.get(&members).await.ok().filter(|(status, _)| *status == 200) })
-        .await?;
+    wait_until("replica 1 responds", || async {
+        cluster.get(&members).await.ok().filter(|(status, _)| *status == 200)
+    })
+    .await?;
     let remove = cluster.start_bazaar("remove", &["members", "remove", "4"])?;
     let output =
         wait_until("the command reports", || async { Some(remove.output()).filter(|it| it.ends_with('\n')) }).await?;

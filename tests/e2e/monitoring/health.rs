@@ -13,7 +13,7 @@ async fn the_highest_id_leads_a_new_cluster_even_if_it_starts_last() -> Result<(
     let mut cluster = Cluster::prepare("")?;
     for id in 1..=3 {
         cluster.launch(Name::Replica(id), true)?;
-        wait_until("the replica answers", || async { cluster.health(id).await.ok() }).await?;
+        wait_until("the replica responds", || async { cluster.health(id).await.ok() }).await?;
     }
     ensure!(cluster.leader().await? == 3);
     Ok(())

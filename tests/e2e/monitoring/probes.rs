@@ -23,7 +23,7 @@ async fn every_listener_has_a_liveness_and_a_readiness_probe_with_a_reason() -> 
         for path in ["livez", "readyz"] {
             let url = format!("{listener}/{path}");
             // On a busy machine, the catalog can briefly lose its lease.
-            wait_until(format!("{url} answers 200"), || async {
+            wait_until(format!("{url} returns 200"), || async {
                 probe(&cluster, &url).await.ok().filter(|(status, _)| *status == StatusCode::OK)
             })
             .await?;

@@ -28,7 +28,7 @@ async fn trade(cluster: &Cluster, id: &str) -> Result<StatusCode> {
     let body = json!({ "name": "S1", "type": "buy", "quantity": 1 });
     let request = cluster.client().post(format!("{}/orders", cluster.url())).header("X-Request-Id", id).json(&body);
     let response = request.send().await?;
-    ensure!(response.headers().get("x-request-id").is_some_and(|own| own == id), "the answer has another request id");
+    ensure!(response.headers().get("x-request-id").is_some_and(|own| own == id), "the response has another request id");
     Ok(response.status())
 }
 

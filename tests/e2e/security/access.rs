@@ -344,7 +344,7 @@ async fn exchange(connector: &Connector, address: &str, bytes: &[u8]) -> Result<
         stream.flush().await?;
         stream.read_buf(&mut response).await
     };
-    let _ = timeout(WAIT_MAX, exchanged).await.with_context(|| format!("{address} does not answer"))?;
+    let _ = timeout(WAIT_MAX, exchanged).await.with_context(|| format!("{address} does not respond"))?;
     Ok(response)
 }
 

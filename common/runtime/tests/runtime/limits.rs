@@ -161,7 +161,7 @@ async fn a_client_can_send_a_rejected_body_completely_and_reuse_the_connection()
         stream.write_all(b"GET /routed HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").await.unwrap();
         let responses = rest_of(&mut stream).await;
         assert_eq!(statuses(&responses), [wanted, "200"], "{responses}");
-        assert_eq!(responses.matches("connection: close").count(), 1, "only the last answer: {responses}");
+        assert_eq!(responses.matches("connection: close").count(), 1, "only the last response: {responses}");
     }
 }
 
@@ -177,7 +177,7 @@ async fn a_response_announces_that_the_connection_closes_before_the_end_of_the_b
         let mut stream = TcpStream::connect(listening.address).await.unwrap();
         stream.write_all(head.as_bytes()).await.unwrap();
         let mut response = vec![0; 4_096];
-        let length = timeout(TIMEOUT, stream.read(&mut response)).await.expect("an answer at once").unwrap();
+        let length = timeout(TIMEOUT, stream.read(&mut response)).await.expect("a response at once").unwrap();
         let response = String::from_utf8_lossy(&response[..length]).into_owned();
         assert!(response.starts_with("HTTP/1.1 413 ") && response.contains("connection: close"), "{head}{response}");
     }

@@ -141,7 +141,7 @@ impl Harness {
     }
 
     fn response_of(&self, id: WorkId) -> &Result<Response, ApiError> {
-        &self.responses.iter().find(|(completed, _)| *completed == id).expect("it is answered").1
+        &self.responses.iter().find(|(completed, _)| *completed == id).expect("it has a response").1
     }
 
     fn has_response(&self, id: WorkId) -> bool {

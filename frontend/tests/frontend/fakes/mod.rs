@@ -318,7 +318,7 @@ impl TestResponse {
 }
 
 pub(crate) async fn send(request: reqwest::RequestBuilder) -> TestResponse {
-    let response = tokio::time::timeout(WAIT_MAX, openapi::send(request)).await.expect("an answer in time").unwrap();
+    let response = tokio::time::timeout(WAIT_MAX, openapi::send(request)).await.expect("a response in time").unwrap();
     let status = response.status().as_u16();
     let headers = response.headers().clone();
     TestResponse { status, headers, text: response.text().await.unwrap() }
@@ -345,7 +345,9 @@ impl Bazaar {
     /// Posts until the response has this status.
     pub(crate) async fn until_status(&self, path: &str, body: &'static str, status: u16) {
         let wait = async { while self.post(path, body).await.status != status {} };
-        tokio::time::timeout(WAIT_MAX, wait).await.unwrap_or_else(|_| panic!("no answer with status {status} in time"));
+        tokio::time::timeout(WAIT_MAX, wait)
+            .await
+            .unwrap_or_else(|_| panic!("no response with status {status} in time"));
     }
 
     /// Waits for the fakes to reach a given state.

@@ -135,7 +135,7 @@ impl Postgres {
         self.servers.push(child::start(&self.wrapper, &self.programs.join("postgres"), arguments, &log)?);
         let responds = || async { self.sql_of(server, "SELECT 1").await.ok() };
         let log_text = || fs::read_to_string(&log).unwrap_or_default();
-        wait_until("PostgreSQL answers", responds)
+        wait_until("PostgreSQL responds", responds)
             .await
             .with_context(|| format!("PostgreSQL did not start:\n{}", log_text()))?;
         Ok(())

@@ -47,7 +47,7 @@ impl Check {
 impl fmt::Display for Check {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {
-            Self::Responses => "unexpected answers",
+            Self::Responses => "unexpected responses",
             Self::Linearizability => "linearizability",
             Self::Orders => "orders on the replicas",
             Self::Recovery => "recovery",

@@ -164,7 +164,7 @@ impl Cluster {
         loop {
             let url = format!("{}/orders?after={after}&limit=1000", self.url());
             // The frontend rejects the request during an election.
-            let page = wait_until(format!("{url} answers 200"), || async {
+            let page = wait_until(format!("{url} returns 200"), || async {
                 let (status, page) = self.get(&url).await.ok()?;
                 (status == StatusCode::OK).then_some(page)
             })

@@ -143,7 +143,7 @@ impl Document {
 
     fn check_body(&self, content: &Value, reply: &Reply<'_>) -> Result<()> {
         let Some(described) = content.as_object() else {
-            ensure!(reply.body.is_empty(), "the answer has a body, but none is documented");
+            ensure!(reply.body.is_empty(), "the response has a body, but none is documented");
             return Ok(());
         };
         let found = reply.headers.get("content-type").context("the header Content-Type is missing")?.to_str()?;

@@ -72,7 +72,7 @@ impl SentRequest {
 
     async fn check(&self, status: StatusCode, headers: &HeaderMap, body: &[u8]) -> Result<()> {
         let Self { method, url, .. } = self;
-        let got = || format!("{method} {url} answered {status} {headers:?} {:.2000}", String::from_utf8_lossy(body));
+        let got = || format!("{method} {url} returned {status} {headers:?} {:.2000}", String::from_utf8_lossy(body));
         match self.description().await.with_context(got)? {
             Description::Of(document) => {
                 let reply = Reply { status: status.as_u16(), headers, body };
@@ -102,7 +102,7 @@ impl SentRequest {
             // A corrupt replica. It has a description again after its repair.
             StatusCode::SERVICE_UNAVAILABLE => return Ok(Description::None),
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => return Ok(Description::Refused),
-            status => bail!("{listener}/openapi.json answered {status}"),
+            status => bail!("{listener}/openapi.json returned {status}"),
         };
         // Many clients can get here at once. They share the first document, because each one compiles its own validators,
         // which takes long enough to stall all clients of a test.
@@ -187,7 +187,7 @@ mod tests {
             response_of(None, true, Some("token")).await.is_err(),
             "the description is read with the token of the request"
         );
-        assert!(response_of(None, true, None).await.is_err(), "a client without a token got an answer");
+        assert!(response_of(None, true, None).await.is_err(), "a client without a token got a response");
         assert!(response_of(Some(StatusCode::INTERNAL_SERVER_ERROR), false, None).await.is_err());
         assert!(response_of(Some(StatusCode::NOT_FOUND), false, None).await.is_ok());
     }
