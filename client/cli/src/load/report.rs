@@ -218,10 +218,8 @@ impl Report for LoadReport {
             text += ", interrupted";
         }
         text += &format!("\ncache: {hit} hits, {miss} misses, {bypass} bypassed");
-        text += &format!(
-            "\ntrades: {} accepted, {} rejected, {} deduplicated",
-            self.accepted, self.rejected, self.replayed
-        );
+        text +=
+            &format!("\ntrades: {} accepted, {} rejected, {} replayed", self.accepted, self.rejected, self.replayed);
         for problem in &self.problems {
             text += &format!("\n! {problem}");
         }

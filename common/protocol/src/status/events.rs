@@ -264,7 +264,7 @@ impl fmt::Display for EventDetails {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let seconds = |ms: &u64| Duration::from_millis(*ms).as_secs_f64();
         match self {
-            Self::Started { starts: 1 } => write!(f, "started for the first time"),
+            Self::Started { starts: 1 } => write!(f, "started with a new log"),
             Self::Started { starts } => write!(f, "restarted (start number {starts})"),
             Self::SetAside { directory, reason } => {
                 write!(f, "moved its corrupt files to {directory}: {reason}")

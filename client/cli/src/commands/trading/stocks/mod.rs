@@ -324,7 +324,7 @@ pub async fn run(context: &Context, args: StocksArgs) -> Result<()> {
         ListingChange::Restock { quantity } => format!("restocked {name} with {quantity}"),
         ListingChange::Remove => format!("removed {name}"),
         ListingChange::Update(Update { quantity: Some(QuantityChange::Lower(by)), .. }) => {
-            format!("reduced {name}'s quantity by {by}")
+            format!("reduced {name}'s units on hand by {by}")
         }
         ListingChange::Update(Update { open: Some(is_open), quantity: None, .. }) => {
             format!("{} {name}", if is_open { "opened" } else { "closed" })
