@@ -1,6 +1,8 @@
-/* Clocks, random numbers and the disk. Files are real; shim.c records what a power failure may remove from them. */
+/* Clocks, random numbers, the process list and the disk. Files are real; shim.c records what a power failure may remove
+ * from them. */
 #include "runtime.h"
 
+#include <dirent.h>
 #include <fcntl.h>
 #include <stdio.h>
 #include <sys/random.h>
@@ -42,6 +44,14 @@ int gethostname(char *name, size_t length) { return snprintf(name, length, "simu
 
 FILE *fopen64(const char *path, const char *mode) {
     return strcmp(path, "/proc/sys/kernel/random/uuid") == 0 ? NULL : REAL(fopen64)(path, mode);
+}
+
+/* Hides the host's processes. The CLI searches them for a local cluster, and briefly waits for each server that is
+ * starting or exiting. An unrelated cluster on the host would then change the timing of a run. */
+DIR *opendir(const char *path) {
+    if (strcmp(path, "/proc") != 0) return REAL(opendir)(path);
+    errno = EACCES;
+    return NULL;
 }
 
 /* A sync only takes time. Other threads run meanwhile, and the process can be killed. */

@@ -265,3 +265,27 @@ fn check_control(probe: &Program, directory: &Path, preload: &str) -> Result<()>
 pub(crate) fn is_in_control() -> bool {
     fs::read_to_string("/proc/self/maps").is_ok_and(|maps| maps.contains(&format!("/{RUNTIME_FILE}\n")))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "needs Linux with the GNU C library")]
+    fn a_simulated_process_cannot_list_the_hosts_processes() -> Result<()> {
+        let directory = crate::create_run_directory(&std::env::current_exe()?)?;
+        let list = Program {
+            host: Host::DRIVER,
+            path: "/bin/ls".into(),
+            arguments: vec![".".into(), "/proc".into()],
+            variables: Vec::new(),
+            output: "listing".into(),
+            restart_reasons: Vec::new(),
+        };
+        Kernel::run(1, directory.path(), &list, &[])?;
+        let listing = fs::read_to_string(directory.path().join(&list.output))?;
+        assert!(listing.contains(RUNTIME_FILE), "other directories must stay readable: {listing}");
+        assert!(!listing.lines().any(|name| name.parse::<u32>().is_ok()), "found process ids: {listing}");
+        Ok(())
+    }
+}
