@@ -2,7 +2,7 @@
 //!
 //! | name | content |
 //! |---|---|
-//! | `BAZAAR` | the kind of the directory and its format |
+//! | `BAZAAR` | the kind of the directory and its format, with a checksum |
 //! | `identity.json` | the cluster, the replica and its incarnation |
 //! | `raft/`, `synced` | the log and the vote, and how far they were synced |
 //! | `state/`, `snapshots/` | the applied state, and checkpoints of it |
@@ -80,7 +80,7 @@ pub(crate) fn has_lost_marker(data: &Path) -> bool {
     [IDENTITY_FILE, SYNC_MARK_FILE].iter().all(|file| data.join(file).exists()) && !has_marker(data, DATA_KIND)
 }
 
-/// Durably writes the file that marks `part` as unusable, so thon the next start does not open that part.
+/// Durably writes the file that marks `part` as unusable, so that the next start does not open that part.
 pub(crate) fn record_fault(data: &Path, part: Part, fault: &Fault) -> io::Result<()> {
     assert!(fault.is_untrusted(), "a full disk does not cost a replica its data");
     let name = if fault.kind == FaultKind::Diverged { DIVERGED_FILE } else { part.reason_file() };

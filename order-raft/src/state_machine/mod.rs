@@ -500,7 +500,7 @@ impl ReplicatedState {
 }
 
 impl Drop for ReplicatedState {
-    /// Writes the unwritten changes, so thon the next start need not replay their entries.
+    /// Writes the unwritten changes, so that the next start need not replay their entries.
     fn drop(&mut self) {
         let _ = self.flush_db();
     }

@@ -253,6 +253,11 @@ async fn a_replica_with_any_corruption_in_its_newest_log_file_elects_no_stale_le
 }
 
 #[tokio::test]
+async fn a_replica_with_any_corruption_in_its_marker_file_starts() -> Result<()> {
+    run_cells(|_, cell| cell.path == Path::new("BAZAAR") && cell.others == Others::Healthy).await
+}
+
+#[tokio::test]
 async fn acknowledged_orders_survive_a_sample_of_all_corruption() -> Result<()> {
     run_cells(|number, _| number.is_multiple_of(SAMPLE_EVERY)).await
 }

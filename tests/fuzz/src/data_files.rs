@@ -4,6 +4,7 @@
 use std::{
     fs,
     path::{Path, PathBuf},
+    sync::LazyLock,
 };
 
 use bazaar_order_raft::{
@@ -25,6 +26,13 @@ const KINDS: usize = 3;
 const REPLICA: u64 = 2;
 /// Generations that exist when `CURRENT` is read.
 const GENERATIONS: [&str; 3] = ["generation-1", "generation-2", "generation-10"];
+
+/// The marker file as a replica writes it.
+static INTACT_MARKER: LazyLock<Vec<u8>> = LazyLock::new(|| {
+    let directory = TempDir::new().expect("a temporary directory can be created");
+    DataDir::write_marker(directory.path(), DATA_KIND, DATA_FORMAT).expect("the directory is writable");
+    fs::read(directory.path().join("BAZAAR")).expect("it was written")
+});
 
 thread_local! {
     /// One directory for all runs, because creating it takes longer than everything else.
@@ -68,7 +76,8 @@ fn identity(directory: &Path, content: &[u8]) -> bool {
 fn marker(directory: &Path, content: &[u8]) -> bool {
     let file = write(directory, "BAZAAR", content);
     let accepted = DataDir::open(directory, DATA_KIND, DATA_FORMAT).is_ok();
-    assert_eq!(accepted, content == format!("{DATA_KIND} format {DATA_FORMAT}\n").as_bytes());
+    let without_checksum = format!("{DATA_KIND} format {DATA_FORMAT}\n");
+    assert_eq!(accepted, content == *INTACT_MARKER || content == without_checksum.as_bytes());
     assert_eq!(accepted, DataDir::open_stopped(directory, DATA_KIND, DATA_FORMAT).is_ok());
     assert_eq!(fs::read(file).expect("it was written"), content, "the marker is not changed");
     accepted
@@ -118,7 +127,7 @@ pub(crate) fn data_file_seeds() -> Vec<Vec<u8>> {
         .iter()
         .map(|identity| with_selector(0, &serde_json::to_vec_pretty(identity).expect("plain JSON")))
         .collect();
-    seeds.push(with_selector(1, format!("{DATA_KIND} format {DATA_FORMAT}\n").as_bytes()));
+    seeds.push(with_selector(1, &INTACT_MARKER));
     seeds.extend(GENERATIONS.map(|generation| with_selector(2, generation.as_bytes())));
     seeds
 }

@@ -14,7 +14,8 @@ use anyhow::{Context, Result, bail};
 pub const CLUSTER_ID_FILE: &str = "cluster-id";
 /// If this file exists beside the data directories, `bazaar cluster` does not bootstrap the cluster again.
 pub const BOOTSTRAPPED_FILE: &str = "bootstrapped";
-/// The file that records the process kind and data format, such as `catalog format 1`.
+/// The file that records the process kind and data format, such as `catalog format 1`. Its second line is a checksum,
+/// without which a flipped bit in the number would look like data from another version.
 pub const MARKER: &str = "BAZAAR";
 /// The file that a running process locks.
 pub const LOCK: &str = "LOCK";
@@ -56,7 +57,8 @@ impl DataDir {
 
     /// Durably marks a directory as the data directory of this kind of process.
     pub fn write_marker(path: &Path, kind: &str, format: u32) -> Result<()> {
-        write_durably(&path.join(MARKER), format!("{kind} format {format}\n").as_bytes())
+        let label = format!("{kind} format {format}");
+        write_durably(&path.join(MARKER), format!("{label}\n{}", checksum_line(&label)).as_bytes())
             .with_context(|| format!("cannot write to the data directory {}", path.display()))
     }
 
@@ -112,9 +114,26 @@ impl DataDir {
 
 /// Whether the directory has an intact marker of this kind of process, with any format.
 pub fn has_marker(path: &Path, kind: &str) -> bool {
-    let marker = fs::read_to_string(path.join(MARKER)).unwrap_or_default();
-    let format = marker.strip_prefix(&format!("{kind} format ")).and_then(|rest| rest.strip_suffix('\n'));
-    format.is_some_and(|format| format.parse::<u32>().is_ok())
+    let content = fs::read(path.join(MARKER)).unwrap_or_default();
+    parse_marker(&content).is_some_and(|(found_kind, _)| found_kind == kind)
+}
+
+/// The second line of a marker whose first line is `label`.
+fn checksum_line(label: &str) -> String {
+    format!("crc32 {:08x}\n", crc32fast::hash(label.as_bytes()))
+}
+
+/// Returns the process kind and data format in a marker, or `None` if it is corrupt.
+fn parse_marker(content: &[u8]) -> Option<(&str, u32)> {
+    let (label, checksum) = str::from_utf8(content).ok()?.split_once('\n')?;
+    // A complete label counts unless a checksum contradicts it. A replica overwrites a corrupt marker with its own
+    // format, and must not do that to another version's data merely because the second line is missing.
+    if !checksum.is_empty() && checksum != checksum_line(label) {
+        return None;
+    }
+    let (kind, digits) = label.rsplit_once(" format ")?;
+    let format = digits.parse::<u32>().ok().filter(|format| format.to_string() == digits)?;
+    Some((kind, format))
 }
 
 /// Creates a directory that only its owner can use, regardless of the umask.
@@ -177,29 +196,23 @@ fn reject_foreign(path: &Path, marker: &Path) -> Result<()> {
 
 /// Rejects the data directory of another kind of process or with another format.
 fn check_marker(path: &Path, marker: &Path, kind: &str, format: u32) -> Result<()> {
-    let found = fs::read_to_string(marker).with_context(|| format!("cannot read {}", marker.display()))?;
-    if found == format!("{kind} format {format}\n") {
-        return Ok(());
-    }
-    let found = found.trim();
+    let content = fs::read(marker).with_context(|| format!("cannot read {}", marker.display()))?;
+    let Some((found_kind, found_format)) = parse_marker(&content) else {
+        bail!("{} is corrupt, so the other files may be too; move the directory away and start again", marker.display())
+    };
+    let found = format!("{found_kind} format {found_format}");
     let shown = path.display();
-    // The pair says whether the marker has the expected process kind, and which format number it has.
-    match found.rsplit_once(" format ").map(|(found_kind, number)| (found_kind == kind, number.parse::<u32>())) {
-        Some((true, Ok(number))) => {
-            let version = if number > format { "a newer version" } else { "an older version" };
-            bail!(
-                "{shown} contains data from {version} ({found}, expected format {format}); run that version or choose \
-                 another directory"
-            )
-        }
-        Some((false, Ok(_))) => {
-            bail!("{shown} is the data directory of another process ({found}, expected {kind} format {format})")
-        }
-        _ => bail!(
-            "{} is corrupt, so the other files may be too; move the directory away and start again",
-            marker.display()
-        ),
+    if found_kind != kind {
+        bail!("{shown} is the data directory of another process ({found}, expected {kind} format {format})");
     }
+    if found_format != format {
+        let version = if found_format > format { "a newer version" } else { "an older version" };
+        bail!(
+            "{shown} contains data from {version} ({found}, expected format {format}); run that version or choose \
+             another directory"
+        );
+    }
+    Ok(())
 }
 
 /// The temporary file to which new content is written before it is renamed to `path`.
@@ -237,7 +250,7 @@ mod tests {
         path::Path,
     };
 
-    use super::{DataDir, draft_of, write_with_sync};
+    use super::{DataDir, MARKER, draft_of, has_marker, write_with_sync};
 
     #[test]
     fn new_content_is_synced_before_it_replaces_the_old_and_the_directory_afterwards() {
@@ -307,6 +320,23 @@ mod tests {
         symlink("BAZAAR", directory.path().join("BAZAAR")).unwrap();
         let error = DataDir::open_stopped(directory.path(), "catalog", 1).unwrap_err().to_string();
         assert!(error.contains("cannot read"), "{error}");
+    }
+
+    #[test]
+    fn every_flipped_bit_in_a_marker_is_detected_as_corruption() {
+        let directory = tempfile::tempdir().unwrap();
+        DataDir::write_marker(directory.path(), "order-replica", 10).unwrap();
+        assert!(has_marker(directory.path(), "order-replica"));
+        let marker = directory.path().join(MARKER);
+        let intact = fs::read(&marker).unwrap();
+        for bit in 0..intact.len() * 8 {
+            let mut flipped = intact.clone();
+            flipped[bit / 8] ^= 1 << (bit % 8);
+            fs::write(&marker, flipped).unwrap();
+            assert!(!has_marker(directory.path(), "order-replica"), "bit {bit}");
+            let error = DataDir::check(directory.path(), "order-replica", 10).unwrap_err().to_string();
+            assert!(error.contains("is corrupt"), "bit {bit}: {error}");
+        }
     }
 
     #[test]

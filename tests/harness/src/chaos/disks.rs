@@ -160,13 +160,9 @@ impl Chaos {
         let bit = self.rng.random_range(0..8);
         flip(&file, place, 1 << bit)?;
         self.cluster.launch(name, false)?;
-        let after = if self.becomes_ready(name).await? {
-            self.check_repair(id).await?
-        } else {
-            // The only corruption that needs an operator: it can look like the data of another version.
-            ensure!(file.ends_with("BAZAAR"), Check::Exits.failed(format!("{name} did not repair {}", file.display())));
-            "the replica refused to start"
-        };
+        let is_ready = self.becomes_ready(name).await?;
+        ensure!(is_ready, Check::Exits.failed(format!("{name} did not repair {}", file.display())));
+        let after = self.check_repair(id).await?;
         // Corruption in an unused file may remain, and the next fault must not add to it.
         self.replace(id).await?;
         let file = file.strip_prefix(self.cluster.directory())?.display().to_string();
