@@ -129,7 +129,7 @@ fn lock_directory(data: &Path) -> Result<DataDir> {
     DataDir::open(data, DATA_KIND, DATA_FORMAT)
 }
 
-/// Opens both parts of the data directory, and repairs those thonre corrupt. Returns `None` at a shutdown.
+/// Opens both parts of the data directory, and repairs those that are corrupt. Returns `None` on shutdown.
 async fn open_stores(
     corrupt: &Corrupt<'_>,
     auth: &Auth,

@@ -7,6 +7,7 @@ use bazaar_harness::{
     Cluster, Name, cluster::REPLICAS, faults::disk::copy_directory, refusal::check_error, wait_until,
 };
 use bazaar_protocol::ErrorKind;
+use bazaar_runtime::storage::data_dir::DataDir;
 
 use super::{SMALL_SNAPSHOTS, check_the_rest, purged, refusal, refusal_of, repaired, trade};
 
@@ -156,7 +157,7 @@ async fn a_directory_of_a_newer_format_is_refused() -> Result<()> {
     let marker = cluster.data(Name::Replica(id)).join("BAZAAR");
     cluster.kill(Name::Replica(id));
     let found = fs::read_to_string(&marker)?;
-    fs::write(&marker, "order-replica format 9999\n")?;
+    DataDir::write_marker(&cluster.data(Name::Replica(id)), "order-replica", 9999)?;
     let error = refusal(&mut cluster, id).await?;
     ensure!(error.contains("newer version (order-replica format 9999"), "{error}");
     let records = trade(&cluster, "50").await?;
