@@ -9,7 +9,7 @@ use super::{
     cluster::{Cluster, FRONTENDS, Node, bazaar},
     dice::Dice,
     faults::HEALTHY_SYNC,
-    rules::{calms_down, readiness, status},
+    rules::{calms_down, frontends_become_ready, readiness, status},
 };
 use crate::kernel::call::{Call, Host, Impairment, Setting, Signal};
 
@@ -76,6 +76,8 @@ pub(super) async fn confirms_a_transfer_from_a_slow_disk(cluster: &Cluster<'_>) 
 /// A frontend fails the load balancer's probe while only it cannot trade, and passes it while nobody can.
 pub(super) async fn only_a_cut_off_frontend_leaves_the_load_balancer(cluster: &Cluster<'_>, dice: &Dice) -> Result<()> {
     let (leader, _) = calms_down(cluster).await?;
+    // A new frontend joins the load balancer with its first successful probe. Until then, it may fail in an outage too.
+    frontends_become_ready(cluster).await?;
     let [first, second] = FRONTENDS;
     let replicas = &cluster.replicas;
     let all_to = |others: &[Node]| replicas.iter().flat_map(|replica| links_between(*replica, others)).collect();

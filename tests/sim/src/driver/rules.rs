@@ -61,6 +61,18 @@ pub(super) async fn starts(cluster: &Cluster<'_>, clients: &Clients<'_>) -> Resu
     Ok(())
 }
 
+/// Waits until each frontend has passed the load balancer's probe.
+pub(super) async fn frontends_become_ready(cluster: &Cluster<'_>) -> Result<()> {
+    let deadline = cluster.context.now() + RESUME_MAX;
+    for frontend in FRONTENDS {
+        while let Err(why) = readiness(cluster, frontend, "").await {
+            ensure!(cluster.context.now() < deadline, "{frontend} did not become ready: {why}");
+            sleep(POLL_PAUSE / 10).await;
+        }
+    }
+    Ok(())
+}
+
 /// The leader and its term.
 async fn find_leader(cluster: &Cluster<'_>) -> Option<(Node, u64)> {
     join_all(cluster.replicas.iter().map(|replica| cluster.observe(*replica))).await;
