@@ -75,9 +75,9 @@ pub(super) async fn confirms_a_transfer_from_a_slow_disk(cluster: &Cluster<'_>) 
 
 /// A frontend fails the load balancer's probe while only it cannot trade, and passes it while nobody can.
 pub(super) async fn only_a_cut_off_frontend_leaves_the_load_balancer(cluster: &Cluster<'_>, dice: &Dice) -> Result<()> {
-    let (leader, _) = calms_down(cluster).await?;
-    // A new frontend joins the load balancer with its first successful probe. Until then, it may fail in an outage too.
+    // A frontend that is still starting may fail the probe in an outage too.
     frontends_become_ready(cluster).await?;
+    let (leader, _) = calms_down(cluster).await?;
     let [first, second] = FRONTENDS;
     let replicas = &cluster.replicas;
     let all_to = |others: &[Node]| replicas.iter().flat_map(|replica| links_between(*replica, others)).collect();

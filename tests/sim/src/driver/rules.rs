@@ -61,11 +61,11 @@ pub(super) async fn starts(cluster: &Cluster<'_>, clients: &Clients<'_>) -> Resu
     Ok(())
 }
 
-/// Waits until each frontend has passed the load balancer's probe.
+/// Waits until each frontend has finished starting. Plain `/readyz` cannot tell, because it also passes in a failover.
 pub(super) async fn frontends_become_ready(cluster: &Cluster<'_>) -> Result<()> {
     let deadline = cluster.context.now() + RESUME_MAX;
     for frontend in FRONTENDS {
-        while let Err(why) = readiness(cluster, frontend, "").await {
+        while let Err(why) = readiness(cluster, frontend, "?trading=true").await {
             ensure!(cluster.context.now() < deadline, "{frontend} did not become ready: {why}");
             sleep(POLL_PAUSE / 10).await;
         }
