@@ -2,21 +2,17 @@
 
 use std::{
     mem,
-    pin::pin,
     time::{Duration, Instant},
 };
 
 use anyhow::{Result, ensure};
-use tokio::time::timeout;
 
 use super::{Chaos, Check, expect_recovery};
-use crate::{Name, traffic::speed::SETTLED_MAX, wait_until};
+use crate::{Name, wait_until};
 
 /// Limits for a new leader and for a new trade at every frontend, if performance is checked.
 const LEADER_MAX: Duration = Duration::from_secs(5);
 pub(super) const TRADE_MAX: Duration = Duration::from_secs(10);
-/// How long a lease holder may stay suspended after a fault. Repeated delays can earn it about half a minute.
-const SUSPENSION_MAX: Duration = Duration::from_secs(60);
 
 /// Time until there was a leader, and until every frontend had accepted a new trade. It starts when processes are restarted,
 /// links are restored, or a replica's data is deleted.
@@ -61,33 +57,11 @@ impl Chaos {
         self.healthy_rates.is_some()
     }
 
-    /// Checks that throughput returns in time. A lease holder that has repeatedly delayed trades can stay suspended for
-    /// longer (lease rule R10), and lookups bypass the cache meanwhile, so such a suspension extends the deadline.
     pub(super) async fn check_speed_recovers(&self) -> Result<()> {
         let Some(healthy) = &self.healthy_rates else { return Ok(()) };
-        let started = Instant::now();
-        loop {
-            let mut measurement = pin!(self.traffic.speed_after_fault(healthy));
-            // Ask before the deadline: a suspension that ends just in time still spoils the last window.
-            let (is_excused, speed) = match timeout(SETTLED_MAX * 3 / 4, &mut measurement).await {
-                Ok(speed) => (Ok(false), speed),
-                Err(_) => tokio::join!(self.has_suspended_holder(), measurement),
-            };
-            let speed = speed?;
-            if speed.is_enough() {
-                return Ok(());
-            }
-            let waited = started.elapsed();
-            let failure = Check::Speed.failed(format!("only {speed}, {waited:.0?} after the fault"));
-            ensure!(is_excused? && waited < SUSPENSION_MAX, failure);
-        }
-    }
-
-    /// Whether the catalog or a frontend is denied a lease because it has delayed trades.
-    async fn has_suspended_holder(&self) -> Result<bool> {
-        let catalog = self.cluster.health(self.leader().await?).await?.catalog;
-        Ok(catalog.and_then(|catalog| catalog.problem).is_some_and(|problem| problem.contains("gets no lease"))
-            || self.cluster.metric(Name::Catalog, "bazaar_catalog_suspended_frontends").await? > 0.0)
+        let speed = self.traffic.speed_after_fault(healthy).await?;
+        ensure!(speed.is_enough(), Check::Speed.failed(format!("only {speed} after the fault")));
+        Ok(())
     }
 
     /// Starts a process without waiting. It must be ready before the next fault.
