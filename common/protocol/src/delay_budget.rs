@@ -19,6 +19,9 @@ const PAYOFF_FACTOR: u32 = 25;
 const BURST_TTL_DIVISOR: u32 = 4;
 /// The minimum suspension, as a multiple of the lease duration.
 const SUSPENSION_TTLS_MIN: u32 = 3;
+/// A suspension is at most this many times as long as the previous one (exponential backoff). Two unrelated faults in
+/// quick succession would otherwise disable caching for half a minute.
+const BACKOFF_FACTOR: u32 = 2;
 /// The extra delay for which a nearby holder is not blamed, because a healthy process on a busy machine can wait about
 /// this long for a CPU.
 const JITTER: Duration = Duration::from_millis(15);
@@ -87,6 +90,8 @@ pub struct DelayBudget {
     /// The delays since a suspension last started or ended. They determine when the next one starts.
     recent: Debt,
     suspension: Option<Suspension>,
+    /// The upper bound for the next suspension (see [`BACKOFF_FACTOR`]).
+    longest: Duration,
     /// When the holder last asked for a lease.
     asked_at: MonotonicTime,
     ticked_at: MonotonicTime,
@@ -97,8 +102,8 @@ pub struct DelayBudget {
 impl DelayBudget {
     /// Creates a budget with no recorded delays.
     pub fn new(leases: LeaseConfig, now: MonotonicTime) -> Self {
-        let (total, recent) = Default::default();
-        Self { leases, total, recent, suspension: None, asked_at: now, ticked_at: now, running_since: now }
+        let (total, recent, longest) = Default::default();
+        Self { leases, total, recent, suspension: None, longest, asked_at: now, ticked_at: now, running_since: now }
     }
 
     /// Call this once per renewal interval. A late call shows that the granter itself has stalled.
@@ -128,7 +133,8 @@ impl DelayBudget {
             return;
         }
         self.recent = Debt::default();
-        // Any process can fail once, so a first suspension is short. A later one lasts until most of the debt is paid.
+        // Any process can fail once, so a first suspension is short. Later ones grow until they last long enough to pay
+        // most of the debt.
         let shortest = self.leases.ttl() * SUSPENSION_TTLS_MIN;
         self.suspension = Some(match self.suspension {
             // The holder is already suspended and is late again, so its suspension starts over.
@@ -136,7 +142,9 @@ impl DelayBudget {
             None => {
                 let owed =
                     if is_first { Duration::ZERO } else { self.total.time_above(self.leases.ttl() * 3 / 4, now) };
-                Suspension { incarnation: holder.incarnation, is_first, since: now, length: owed.max(shortest) }
+                let length = owed.min(self.longest).max(shortest);
+                self.longest = length * BACKOFF_FACTOR;
+                Suspension { incarnation: holder.incarnation, is_first, since: now, length }
             }
         });
     }

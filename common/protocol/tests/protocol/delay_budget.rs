@@ -89,6 +89,21 @@ fn one_restart_costs_no_suspension_and_one_freeze_a_short_one() {
 }
 
 #[test]
+fn a_second_fault_soon_after_the_first_suspends_a_holder_for_at_most_six_seconds() {
+    for gap in [500, 4_000, 7_000, 15_000] {
+        for down in [400, 1_500, 10_000] {
+            for restarts in [false, true] {
+                let faults = [1_000..3_000, 3_000 + gap..3_000 + gap + down];
+                let is_up = |now| !faults.iter().any(|fault| fault.contains(&now));
+                let (_, refused_at) = run(|now| is_up(now).then(|| holder(u64::from(restarts && now > 2_000), 0, 1)));
+                let suspended = refused_at.unwrap() - faults[1].end;
+                assert!(suspended <= 6_000, "{suspended} ms: gap {gap}, down {down}, restarts {restarts}");
+            }
+        }
+    }
+}
+
+#[test]
 fn a_stall_of_the_granter_is_not_charged_to_the_holder() {
     let mut budget = DelayBudget::new(LeaseConfig::default(), MonotonicTime::ZERO);
     let stall = Duration::from_secs(1);
