@@ -2,6 +2,7 @@
 
 use std::{
     ops::Bound,
+    pin::pin,
     sync::{Arc, atomic::Ordering},
     time::{Duration, Instant},
 };
@@ -16,9 +17,10 @@ use bazaar_runtime::{
     ApiFailure, Query, RequestId,
     openapi::{Ready, ReadyQuery, TEXT},
 };
+use tokio::time::timeout;
 
 use super::{App, LEADER_ERRORS, Timer, json};
-use crate::lookup::fallback;
+use crate::lookup::catalog_client::READY_TIMEOUT;
 
 /// How long `/readyz?trading=true` waits for a leader before it fails, in a frontend that has been ready before. A busy
 /// leader can miss a health check.
@@ -114,17 +116,26 @@ async fn check_not_cut_off(app: &App, id: &RequestId) -> Result<(), ApiFailure> 
     if is_outage || directory.leader().is_some() { Ok(()) } else { Err(directory.why_no_leader().into()) }
 }
 
-/// Checks that a newly started frontend can serve lookups. Normally the catalog must be ready, and must have responded
-/// to the cache's request for a lease. After [`CATALOG_PATIENCE`], it is enough that the leader has stocks.
+/// Checks that a newly started frontend can serve lookups. Normally that takes the catalog. It may be down or slow for
+/// a long time, though, so after [`CATALOG_PATIENCE`] it is enough that the leader has stocks.
 async fn check_lookups(app: &App, id: &RequestId) -> Result<(), ApiFailure> {
-    // The catalog may be down or slow for a long time, so after a while we accept the leader as the source of lookups.
-    // The leader must have at least one stock, because a new cluster has none until the catalog has listed them.
-    let first = StocksFrom { from: Bound::Unbounded, limit: 1 };
-    if app.started.elapsed() > CATALOG_PATIENCE
-        && fallback::read(&app.gateway, first).await.is_ok_and(|page| !page.items.is_empty())
-    {
-        return Ok(());
+    // Ask both at once, so that the load balancer gets a response before its probe times out, even if both are silent.
+    let mut leader = pin!(async { app.started.elapsed() > CATALOG_PATIENCE && leader_has_stocks(app).await });
+    let mut catalog = pin!(check_catalog(app, id));
+    tokio::select! {
+        has_stocks = &mut leader => if has_stocks { Ok(()) } else { catalog.await },
+        checked = &mut catalog => if checked.is_ok() || leader.await { Ok(()) } else { checked },
     }
+}
+
+/// Whether the leader returns a stock within [`READY_TIMEOUT`]. A new cluster has none until the catalog lists them.
+async fn leader_has_stocks(app: &App) -> bool {
+    let first = app.gateway.query(StocksFrom { from: Bound::Unbounded, limit: 1 });
+    matches!(timeout(READY_TIMEOUT, first).await, Ok(Ok(page)) if !page.items.is_empty())
+}
+
+/// Checks that the catalog is ready, and has responded to the cache's request for a lease.
+async fn check_catalog(app: &App, id: &RequestId) -> Result<(), ApiFailure> {
     if app.lookups.leased_until().is_none() && app.lookups.waits_for_lease() {
         return Err(ApiFailure::new(
             ErrorKind::CatalogUnavailable,

@@ -30,9 +30,9 @@ use crate::lookup::{cache::StockResponse, routing::Routing};
 
 /// The timeout for the next chunk of an HTTP response. The catalog can need seconds for lists of 200,000 stocks.
 const STALL_MAX: Duration = Duration::from_secs(5);
-/// The timeout of the catalog readiness check. It is enough for the three round trips of a request on a new connection
-/// with TLS.
-const READY_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a readiness check waits for another process. It is enough for the three round trips of a request on a new
+/// connection with TLS, and half of a load balancer's usual timeout.
+pub(crate) const READY_TIMEOUT: Duration = Duration::from_secs(1);
 /// How many lookups may wait to be sent to the catalog. Further lookups go to the leader.
 const QUEUED_FETCHES_MAX: usize = 32_768;
 /// The maximum number of concurrent HTTP requests to the catalog. Each needs a connection, and without a limit, lists

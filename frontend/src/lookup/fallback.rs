@@ -154,7 +154,7 @@ fn is_response<T>(result: &Result<T, ApiError>) -> bool {
 }
 
 /// Sends a query to the leader, and gives up after [`LEADER_TIMEOUT`].
-pub(crate) async fn read<Q: TypedQuery>(gateway: &Gateway, query: Q) -> Result<Q::Output, ApiError> {
+async fn read<Q: TypedQuery>(gateway: &Gateway, query: Q) -> Result<Q::Output, ApiError> {
     timeout(LEADER_TIMEOUT, gateway.query(query)).await.unwrap_or_else(|_| Err(no_response()))
 }
 

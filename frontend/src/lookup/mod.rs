@@ -38,7 +38,7 @@
 pub mod cache;
 pub(crate) mod cache_log;
 pub(crate) mod catalog_client;
-pub(crate) mod fallback;
+mod fallback;
 pub(crate) mod link;
 pub(crate) mod routing;
 

@@ -177,7 +177,7 @@ async fn disturb(cluster: &Cluster<'_>, clients: &Clients<'_>, faults: &Faults<'
             faults.arrange(Fault::Cut, situation).await?;
         }
         6 => faults.arrange(Fault::SlowDisk, reports::confirms_a_transfer_from_a_slow_disk(cluster)).await?,
-        _ => {}
+        _ => faults.arrange(Fault::Cut, reports::a_starting_frontend_responds_to_probes(cluster)).await?,
     }
     let situations = context.dice("situations");
     if situations.one_in(4) {

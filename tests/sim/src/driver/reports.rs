@@ -1,4 +1,4 @@
-//! Scenarios with exactly one fault, in which the driver knows what the cluster should report.
+//! Scenarios with known faults, in which the driver knows what the cluster should report.
 
 use std::time::Duration;
 
@@ -71,6 +71,25 @@ pub(super) async fn confirms_a_transfer_from_a_slow_disk(cluster: &Cluster<'_>) 
     ensure!(code == 0, "the leadership transfer failed: {output}");
     cluster.context.count("transfers from slow disks", 1);
     Call::Set(leader.host(), Setting::SyncTime(HEALTHY_SYNC)).send().await.map(drop)
+}
+
+/// A starting frontend responds before the load balancer's probe times out, even if no source of lookups responds.
+pub(super) async fn a_starting_frontend_responds_to_probes(cluster: &Cluster<'_>) -> Result<()> {
+    calms_down(cluster).await?;
+    let [frontend, _] = FRONTENDS;
+    cluster.context.tell(format_args!("{frontend} restarts without the catalog, then the replicas lose each other"));
+    Call::Impair(0, links_between(frontend, &[Node::Catalog]), Impairment::Cut).send().await?;
+    drop(cluster.stop(frontend, Signal::Kill).await?);
+    // By then the frontend accepts the leader as a source of lookups, and still counts as starting.
+    sleep(Duration::from_secs(5)).await;
+    let links = cluster.replicas.iter().flat_map(|replica| links_between(*replica, &cluster.replicas)).collect();
+    Call::Impair(1, links, Impairment::Cut).send().await?;
+    if let Err(error) = readiness(cluster, frontend, "").await {
+        ensure!(!error.is::<reqwest::Error>(), "{frontend} did not respond to a probe while starting: {error:#}");
+    }
+    cluster.context.count("probes of starting frontends", 1);
+    Call::Mend(1).send().await?;
+    Call::Mend(0).send().await.map(drop)
 }
 
 /// A frontend fails the load balancer's probe while only it cannot trade, and passes it while nobody can.
