@@ -19,9 +19,12 @@ const PAYOFF_FACTOR: u32 = 25;
 const BURST_TTL_DIVISOR: u32 = 4;
 /// The minimum suspension, as a multiple of the lease duration.
 const SUSPENSION_TTLS_MIN: u32 = 3;
-/// A suspension is at most this many times as long as the previous one (exponential backoff). Two unrelated faults in
-/// quick succession would otherwise disable caching for half a minute.
-const BACKOFF_FACTOR: u32 = 2;
+/// The maximum suspension for a debt that is not chronic, as a multiple of the lease duration. One incident often
+/// brings several faults, and caching should resume soon after the last of them.
+const SUSPENSION_TTLS_MAX: u32 = 6;
+/// Debt above this many lease durations is *chronic*: the holder stays suspended until it has paid that part, however
+/// long it takes. This enforces [`PAYOFF_FACTOR`] on a holder that fails only between its suspensions.
+const CHRONIC_DEBT_TTLS: u32 = 3;
 /// The extra delay for which a nearby holder is not blamed, because a healthy process on a busy machine can wait about
 /// this long for a CPU.
 const JITTER: Duration = Duration::from_millis(15);
@@ -90,8 +93,6 @@ pub struct DelayBudget {
     /// The delays since a suspension last started or ended. They determine when the next one starts.
     recent: Debt,
     suspension: Option<Suspension>,
-    /// The upper bound for the next suspension (see [`BACKOFF_FACTOR`]).
-    longest: Duration,
     /// When the holder last asked for a lease.
     asked_at: MonotonicTime,
     ticked_at: MonotonicTime,
@@ -102,8 +103,8 @@ pub struct DelayBudget {
 impl DelayBudget {
     /// Creates a budget with no recorded delays.
     pub fn new(leases: LeaseConfig, now: MonotonicTime) -> Self {
-        let (total, recent, longest) = Default::default();
-        Self { leases, total, recent, suspension: None, longest, asked_at: now, ticked_at: now, running_since: now }
+        let (total, recent) = Default::default();
+        Self { leases, total, recent, suspension: None, asked_at: now, ticked_at: now, running_since: now }
     }
 
     /// Call this once per renewal interval. A late call shows that the granter itself has stalled.
@@ -133,20 +134,26 @@ impl DelayBudget {
             return;
         }
         self.recent = Debt::default();
-        // Any process can fail once, so a first suspension is short. Later ones grow until they last long enough to pay
-        // most of the debt.
-        let shortest = self.leases.ttl() * SUSPENSION_TTLS_MIN;
         self.suspension = Some(match self.suspension {
             // The holder is already suspended and is late again, so its suspension starts over.
             Some(current) => Suspension { since: now, ..current },
             None => {
-                let owed =
-                    if is_first { Duration::ZERO } else { self.total.time_above(self.leases.ttl() * 3 / 4, now) };
-                let length = owed.min(self.longest).max(shortest);
-                self.longest = length * BACKOFF_FACTOR;
+                let length = self.suspension_length(is_first, now);
                 Suspension { incarnation: holder.incarnation, is_first, since: now, length }
             }
         });
+    }
+
+    /// Any process can fail once, so a first suspension is short. A later one grows with the debt.
+    fn suspension_length(&self, is_first: bool, now: MonotonicTime) -> Duration {
+        let ttl = self.leases.ttl();
+        let shortest = ttl * SUSPENSION_TTLS_MIN;
+        if is_first {
+            return shortest;
+        }
+        let until_mostly_paid = self.total.time_above(ttl * 3 / 4, now);
+        let until_not_chronic = self.total.time_above(ttl * CHRONIC_DEBT_TTLS, now);
+        until_mostly_paid.clamp(shortest, ttl * SUSPENSION_TTLS_MAX).max(until_not_chronic)
     }
 
     /// Returns the part of `delay` for which the holder is to blame. That is zero if the delay is within the holder's

@@ -89,14 +89,16 @@ fn one_restart_costs_no_suspension_and_one_freeze_a_short_one() {
 }
 
 #[test]
-fn a_second_fault_soon_after_the_first_suspends_a_holder_for_at_most_six_seconds() {
+fn three_faults_in_a_row_suspend_a_holder_for_at_most_six_seconds() {
     for gap in [500, 4_000, 7_000, 15_000] {
         for down in [400, 1_500, 10_000] {
             for restarts in [false, true] {
-                let faults = [1_000..3_000, 3_000 + gap..3_000 + gap + down];
+                let second = 3_000 + gap;
+                let third = second + down + gap;
+                let faults = [1_000..3_000, second..second + down, third..third + down];
                 let is_up = |now| !faults.iter().any(|fault| fault.contains(&now));
                 let (_, refused_at) = run(|now| is_up(now).then(|| holder(u64::from(restarts && now > 2_000), 0, 1)));
-                let suspended = refused_at.unwrap() - faults[1].end;
+                let suspended = refused_at.unwrap() - faults[2].end;
                 assert!(suspended <= 6_000, "{suspended} ms: gap {gap}, down {down}, restarts {restarts}");
             }
         }
