@@ -115,6 +115,8 @@ pub struct PeerStatus {
     pub sync_time: Duration,
     /// The time since the sender's disk last completed a sync. Unlike `sync_time`, this shows a currently hung disk.
     pub unsynced_for: Duration,
+    /// How many bytes the sender has of a large append or snapshot chunk that the recipient is still transmitting.
+    pub partly_received_bytes: usize,
     /// The sender's term, if it leads and has committed an entry of that term.
     pub leads_term: Option<u64>,
     /// The leader that the sender no longer hears from; `None` if the sender has not lost its leader.

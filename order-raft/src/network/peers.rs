@@ -246,6 +246,11 @@ impl PeerState {
         self.accepted[LinkKind::Bulk as usize].as_ref().and_then(LinkSender::partly_received_at)
     }
 
+    /// How many bytes of an incomplete append or snapshot chunk have arrived from the peer.
+    pub(super) fn partly_received_bytes(&self) -> usize {
+        self.accepted[LinkKind::Bulk as usize].as_ref().map_or(0, LinkSender::partly_received_bytes)
+    }
+
     /// Whether the follower is receiving a snapshot, or has just installed one and will need the entries after it.
     pub(crate) fn is_restoring(&self) -> bool {
         self.snapshots > 0 || self.installed_at.is_some_and(|at| at.elapsed() < AFTER_SNAPSHOT)

@@ -183,8 +183,8 @@ impl<P: RaftPeer> Server<P> {
                 () = &mut closed => break,
                 // Polling `calls` runs them. Each call sends its own reply.
                 Some(()) = calls.next() => {}
-                _ = ticks.tick(), if kind == LinkKind::Control => sender.offer(&self.status()),
-                _ = lost_leader.changed(), if kind == LinkKind::Control => sender.offer(&self.status()),
+                _ = ticks.tick(), if kind == LinkKind::Control => sender.offer(&self.status(from)),
+                _ = lost_leader.changed(), if kind == LinkKind::Control => sender.offer(&self.status(from)),
                 Some((message, _)) = link.receive(), if calls.len() < CALLS_IN_FLIGHT_MAX => match message {
                     ToPeer::SnapshotBegin(..) | ToPeer::SnapshotChunk(..) | ToPeer::SnapshotEnd(_) => {
                         snapshot = self.receive_snapshot(message, snapshot, &sender, from).await;
@@ -197,8 +197,9 @@ impl<P: RaftPeer> Server<P> {
         self.peers.changed.notify_waiters();
     }
 
-    /// Collects the current status of this replica, which it sends to its peers.
-    fn status(&self) -> PeerStatus {
+    /// Collects the current status of this replica, which it sends to the peer `to`.
+    fn status(&self, to: RaftId) -> PeerStatus {
+        let partly_received_bytes = self.peers.get(to).state().partly_received_bytes();
         PeerStatus {
             time: Timestamp::of(SystemTime::now()),
             binary_version: version::NEWEST,
@@ -208,6 +209,7 @@ impl<P: RaftPeer> Server<P> {
             quorum_round_trip: *self.peers.quorum_round_trip.lock(),
             sync_time: *self.peers.sync_time.lock(),
             unsynced_for: *self.peers.unsynced_for.lock(),
+            partly_received_bytes,
             leads_term: *self.peers.leads_term.lock(),
             lost_leader: *self.peers.lost_leader.borrow(),
         }

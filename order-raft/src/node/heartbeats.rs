@@ -5,93 +5,257 @@
 //! before the followers elect a successor, the leader keeps its role.
 //!
 //! There are two reasons to fall silent. The leader's links reach no quorum, which it knows before any trade is stuck.
-//! Or the links look fine but its entries are not committed, for example because a router drops large packets.
+//! Or the links look fine but its entries do not get through, for example because a router drops large packets. A slow
+//! link is not a reason: while bytes keep arriving, a successor would only have to start the transmission over.
+//!
+//! [`Observation::of`] collects the facts, and [`Heartbeats::why_silent`] decides without any I/O.
 
-use std::time::{Duration, Instant};
+use std::{
+    collections::BTreeMap,
+    fmt,
+    time::{Duration, Instant},
+};
 
 use super::Node;
 use crate::{
     membership::{is_quorum, quorum_value},
-    raft::types::{RaftId, RaftMetrics},
+    raft::types::{RaftId, RaftMetrics, StoredMembership},
     state_machine::condition::STALL_MAX,
 };
 
 /// A working disk syncs about once a second. This is shorter than [`STALL_MAX`], so that a disk that has suddenly become
 /// slow is noticed before the leader is blamed.
 const UNSYNCED_MAX: Duration = Duration::from_secs(2);
+/// A partly received message counts in steps of this size. Less proves nothing: it may be a ping, or the first small
+/// packet of a message whose large packets are dropped.
+const PROGRESS_STEP_BYTES: usize = 4 * 1024;
+
+/// Why a leader sends no heartbeats.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Silence {
+    NoQuorum,
+    NoProgress,
+}
+
+impl fmt::Display for Silence {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::NoQuorum => "its links reach no majority",
+            Self::NoProgress => "its entries are not reaching a majority, although those replicas could store them",
+        })
+    }
+}
+
+/// What a replica knows about its replication at one moment.
+pub(super) struct Observation<'a> {
+    own: RaftId,
+    members: &'a StoredMembership,
+    term: u64,
+    committed: Option<u64>,
+    /// Whether this replica leads and has uncommitted entries.
+    awaits_commit: bool,
+    /// The other voters to which this replica has a working link.
+    reached: BTreeMap<RaftId, Voter>,
+}
+
+/// What a leader knows about another voter.
+#[derive(Debug, Default)]
+struct Voter {
+    /// The last index that the voter is known to have stored.
+    matched: Option<u64>,
+    partly_received_bytes: usize,
+    unsynced_for: Duration,
+    is_full: bool,
+    is_restoring: bool,
+    /// How long the voter may take to store an entry, given its distance and its disk.
+    timeout: Duration,
+}
+
+impl<'a> Observation<'a> {
+    /// Combines Raft's metrics with the latest status of each voter.
+    pub(super) fn of(node: &Node, report: &'a RaftMetrics) -> Self {
+        let voter = |id| {
+            let peer = node.peers.get(id);
+            let status = peer.status()?;
+            let is_restoring = peer.state().is_restoring();
+            Some(Voter {
+                matched: report.replication.as_ref().and_then(|all| *all.get(&id)?).map(|entry| entry.index),
+                partly_received_bytes: status.partly_received_bytes,
+                unsynced_for: status.unsynced_for,
+                is_full: status.is_full(),
+                is_restoring,
+                timeout: peer.timeout(STALL_MAX),
+            })
+        };
+        let others = report.membership_config.voter_ids().filter(|id| *id != report.id);
+        let committed = report.local_committed.map(|entry| entry.index);
+        Self {
+            own: report.id,
+            members: &report.membership_config,
+            term: report.current_term,
+            committed,
+            awaits_commit: report.replication.is_some() && report.last_log_index > committed,
+            reached: others.filter_map(|id| Some((id, voter(id)?))).collect(),
+        }
+    }
+
+    /// Whether this replica has working links to a quorum. With five replicas, a leader that reaches one follower would
+    /// otherwise keep that follower from forming a majority with two others.
+    ///
+    /// Links respond to pings regardless of disk latency. openraft's own `quorum_loss_probe_interval` uses
+    /// acknowledgements instead, and would silence a new leader while its followers sync their votes to slow disks.
+    pub(super) fn reaches_quorum(&self) -> bool {
+        is_quorum(self.members, &self.reached.keys().copied().chain([self.own]).collect())
+    }
+
+    /// How long the leader may go without progress. `None` if the other voters could not commit without it either,
+    /// because too many are down, have hung or full disks, or are receiving a snapshot. An election would then gain
+    /// nothing, and would stop the reads that still work.
+    fn patience(&self) -> Option<Duration> {
+        quorum_value(self.members, |id| {
+            let voter = self.reached.get(&id)?;
+            let could_store = voter.unsynced_for < UNSYNCED_MAX && !voter.is_full && !voter.is_restoring;
+            could_store.then_some(voter.timeout)
+        })
+    }
+
+    /// How close the leader is to its next commit.
+    fn progress(&self) -> Progress {
+        let lagging = self.reached.iter().filter(|(_, voter)| voter.matched <= self.committed);
+        let position = |voter: &Voter| (voter.matched, voter.partly_received_bytes / PROGRESS_STEP_BYTES);
+        let lagging = lagging.map(|(id, voter)| (*id, position(voter))).collect();
+        Progress { term: self.term, committed: self.committed, lagging }
+    }
+}
+
+/// How close a leader is to its next commit.
+#[derive(Debug, Default)]
+struct Progress {
+    term: u64,
+    committed: Option<u64>,
+    /// The voters that are missing the next entry to commit, each with its last index and the number of steps that it
+    /// has received of the next message. Such a voter may have a long way to catch up.
+    lagging: BTreeMap<RaftId, (Option<u64>, usize)>,
+}
+
+impl Progress {
+    /// Whether anything has moved forward. A link that merely closes or reopens does not count.
+    fn is_ahead_of(&self, earlier: &Self) -> bool {
+        (self.term, self.committed) != (earlier.term, earlier.committed)
+            || self.lagging.iter().any(|(id, now)| earlier.lagging.get(id).is_some_and(|then| now > then))
+    }
+}
 
 /// Tracks how long a leader's commits have been stalled without explanation.
 #[derive(Debug, Default)]
 pub(super) struct Heartbeats {
-    stall: Option<Stall>,
-}
-
-#[derive(Debug)]
-struct Stall {
-    since: Instant,
     progress: Progress,
-}
-
-/// Changes whenever a leader gets closer to its next commit.
-#[derive(Debug, PartialEq, Eq)]
-struct Progress {
-    term: u64,
-    committed: Option<u64>,
-    /// The last index of each follower that is missing the next entry to commit. It may have a long way to catch up.
-    lagging: Vec<Option<u64>>,
+    stalled_since: Option<Instant>,
 }
 
 impl Heartbeats {
-    /// Whether this replica should send heartbeats if it leads. Call it several times a second.
-    pub(super) fn are_due(&mut self, node: &Node, report: &RaftMetrics) -> bool {
-        !self.is_stuck(node, report) && reaches_quorum(node, report)
+    /// Why this replica must send no heartbeats if it leads; `None` if it should send them. Call it several times a
+    /// second.
+    pub(super) fn why_silent(&mut self, seen: &Observation<'_>, now: Instant) -> Option<Silence> {
+        let earlier = std::mem::replace(&mut self.progress, seen.progress());
+        let patience = seen.patience().filter(|_| seen.awaits_commit);
+        if patience.is_none() || self.progress.is_ahead_of(&earlier) {
+            self.stalled_since = None;
+        }
+        if !seen.reaches_quorum() {
+            return Some(Silence::NoQuorum);
+        }
+        let patience = patience?;
+        let stalled_for = now - *self.stalled_since.get_or_insert(now);
+        (stalled_for > patience).then_some(Silence::NoProgress)
     }
-
-    /// Whether this leader has made no progress for too long, although the other voters could commit without it.
-    fn is_stuck(&mut self, node: &Node, report: &RaftMetrics) -> bool {
-        let Some((progress, patience)) = progress(report).zip(patience(node, report)) else {
-            self.stall = None;
-            return false;
-        };
-        self.stall.take_if(|stall| stall.progress != progress);
-        self.stall.get_or_insert(Stall { since: Instant::now(), progress }).since.elapsed() > patience
-    }
-}
-
-/// `None` unless this replica leads and has uncommitted entries.
-fn progress(report: &RaftMetrics) -> Option<Progress> {
-    let committed = report.local_committed.map(|id| id.index);
-    let matched = report.replication.as_ref()?.values().map(|matched| matched.map(|id| id.index));
-    let lagging = matched.filter(|matched| *matched <= committed).collect();
-    (report.last_log_index > committed).then_some(Progress { term: report.current_term, committed, lagging })
-}
-
-/// How long a commit may take, given the other voters' disk and network latency. `None` if those could not commit
-/// without this leader either, because too many are down, have hung or full disks, or are receiving a snapshot. An
-/// election would then gain nothing, and would stop the reads that still work.
-fn patience(node: &Node, report: &RaftMetrics) -> Option<Duration> {
-    quorum_value(&report.membership_config, |id| {
-        let peer = (id != node.raft_id).then(|| node.peers.get(id))?;
-        let status = peer.status()?;
-        let is_idle = status.unsynced_for < UNSYNCED_MAX && !status.is_full() && !peer.state().is_restoring();
-        is_idle.then(|| peer.timeout(STALL_MAX))
-    })
-}
-
-/// Whether this replica has working links to a quorum. With five replicas, a leader that reaches one follower would
-/// otherwise keep that follower from forming a majority with two others.
-///
-/// Links respond to pings regardless of disk latency. openraft's own `quorum_loss_probe_interval` uses acknowledgements
-/// instead, and would silence a new leader while its followers sync their votes to slow disks.
-pub(super) fn reaches_quorum(node: &Node, report: &RaftMetrics) -> bool {
-    let members = &report.membership_config;
-    let is_reached = |id: &RaftId| *id == node.raft_id || node.peers.get(*id).status().is_some();
-    is_quorum(members, &members.voter_ids().filter(is_reached).collect())
 }
 
 impl Node {
     /// False while this replica, as a leader, would stay silent.
     pub(super) fn sends_heartbeats(&self) -> bool {
         self.raft.runtime_config().is_heartbeat_enabled()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Silence::*, *};
+
+    /// Changes what the leader sees in the given second.
+    type Change = fn(&mut Observation<'_>, usize);
+
+    fn voter<'a>(seen: &'a mut Observation<'_>, id: u64) -> &'a mut Voter {
+        seen.reached.get_mut(&RaftId::initial(id)).unwrap()
+    }
+
+    fn lose(seen: &mut Observation<'_>, ids: &[u64]) {
+        seen.reached.retain(|id, _| !ids.contains(&id.replica));
+    }
+
+    /// Replica 1 leads, and waits to commit entry 51. Returns its decision after ten seconds.
+    fn decision(voters: u64, change: Change) -> Option<Silence> {
+        let ids = (1..=voters).map(RaftId::initial);
+        let members = openraft::Membership::new_with_defaults(vec![ids.clone().collect()], []);
+        let members = StoredMembership::new(None, members);
+        let healthy = |id| (id, Voter { matched: Some(50), timeout: STALL_MAX, ..Voter::default() });
+        let start = Instant::now();
+        let mut heartbeats = Heartbeats::default();
+        let mut decision = None;
+        for second in 0..=10 {
+            let mut seen = Observation {
+                own: RaftId::initial(1),
+                members: &members,
+                term: 7,
+                committed: Some(50),
+                awaits_commit: true,
+                reached: ids.clone().skip(1).map(healthy).collect(),
+            };
+            change(&mut seen, second);
+            decision = heartbeats.why_silent(&seen, start + Duration::from_secs(second as u64));
+        }
+        decision
+    }
+
+    #[test]
+    fn a_leader_falls_silent_only_if_a_successor_could_do_better() {
+        let table: &[(&str, u64, Change, Option<Silence>)] = &[
+            ("nothing gets through", 3, |_, _| {}, Some(NoProgress)),
+            ("there is nothing to commit", 3, |seen, _| seen.awaits_commit = false, None),
+            ("the entry is new", 3, |seen, second| seen.awaits_commit = second > 8, None),
+            ("entries are committed", 3, |seen, second| seen.committed = Some(second as u64), None),
+            ("a follower catches up", 3, |seen, second| voter(seen, 2).matched = Some(second as u64), None),
+            (
+                "only a minority stores entries",
+                5,
+                |seen, second| voter(seen, 2).matched = Some(51 + second as u64),
+                Some(NoProgress),
+            ),
+            ("bytes keep arriving", 3, |seen, second| voter(seen, 2).partly_received_bytes = second * 8_000, None),
+            (
+                "bytes have stopped arriving",
+                3,
+                |seen, _| voter(seen, 2).partly_received_bytes = 80_000,
+                Some(NoProgress),
+            ),
+            (
+                "only pings arrive",
+                3,
+                |seen, second| voter(seen, 2).partly_received_bytes = second % 2 * 1_448,
+                Some(NoProgress),
+            ),
+            ("one link of four flaps", 5, |seen, second| lose(seen, &[2][..second % 2]), Some(NoProgress)),
+            ("a follower's disk hangs", 3, |seen, _| voter(seen, 2).unsynced_for = UNSYNCED_MAX, None),
+            ("one disk of five hangs", 5, |seen, _| voter(seen, 2).unsynced_for = UNSYNCED_MAX, Some(NoProgress)),
+            ("a follower's disk is full", 3, |seen, _| voter(seen, 2).is_full = true, None),
+            ("a follower's disk is slow", 3, |seen, _| voter(seen, 2).timeout *= 5, None),
+            ("a follower installs a snapshot", 3, |seen, _| voter(seen, 2).is_restoring = true, None),
+            ("a follower is down", 3, |seen, _| lose(seen, &[2]), None),
+            ("it reaches one follower of four", 5, |seen, _| lose(seen, &[2, 3, 4]), Some(NoQuorum)),
+            ("it is the only voter", 1, |_, _| {}, None),
+        ];
+        for &(situation, voters, change, expected) in table {
+            assert_eq!(decision(voters, change), expected, "{situation}");
+        }
     }
 }

@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     Node,
-    heartbeats::reaches_quorum,
+    heartbeats::Observation,
     log_purge::{limit_log_size, purge_log},
     transfer::lag_entries,
 };
@@ -65,7 +65,9 @@ async fn run_ticks(node: &Node) -> ! {
         let has_quorum = if report.state.is_leader() {
             node.why_no_commit().is_none()
         } else {
-            node.hears_leader() || reaches_quorum(node, &report) || (had_quorum && leaderless_ticks < QUORUM_TICKS)
+            node.hears_leader()
+                || Observation::of(node, &report).reaches_quorum()
+                || (had_quorum && leaderless_ticks < QUORUM_TICKS)
         };
         match (std::mem::replace(&mut had_quorum, has_quorum), has_quorum) {
             (true, false) => node.note_absence(report.current_term, EventDetails::QuorumLost),

@@ -4,7 +4,7 @@
 use std::{
     collections::BTreeMap,
     sync::Arc,
-    time::{Duration, SystemTime},
+    time::{Duration, Instant, SystemTime},
 };
 
 use bazaar_protocol::ReplicaId;
@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     Node,
-    heartbeats::Heartbeats,
+    heartbeats::{Heartbeats, Observation, Silence},
     lease_times::{shorten_leases, shorten_wait},
 };
 use crate::{
@@ -61,11 +61,8 @@ pub(super) async fn run(node: Arc<Node>, network: PeerNetwork, shutdown: Cancell
         *node.peers.quorum_sync_time.lock() = quorum_value(&members, sync).unwrap_or_default().max(own_sync);
         let report = node.raft_metrics();
         *node.peers.leads_term.lock() = (established_leader(&report) == Some(report.id)).then_some(report.current_term);
-        // Setting the flag wakes Raft, so set it only when it changes.
-        let are_due = heartbeats.are_due(&node, &report);
-        if node.sends_heartbeats() != are_due {
-            node.raft.runtime_config().heartbeat(are_due);
-        }
+        let silence = heartbeats.why_silent(&Observation::of(&node, &report), Instant::now());
+        set_heartbeats(&node, silence, report.state.is_leader());
         if let Some(term) = node.gate.term() {
             shorten_wait(&node, &members, term);
             shorten_leases(&node, term, round_trip);
@@ -76,6 +73,20 @@ pub(super) async fn run(node: Arc<Node>, network: PeerNetwork, shutdown: Cancell
             () = changed => {}
             _ = ticks.tick() => {}
         }
+    }
+}
+
+/// Stops Raft's heartbeats while there is a reason for `silence`. A leader logs each change.
+fn set_heartbeats(node: &Node, silence: Option<Silence>, is_leader: bool) {
+    // Setting the flag wakes Raft, so set it only when it changes.
+    if node.sends_heartbeats() == silence.is_none() {
+        return;
+    }
+    node.raft.runtime_config().heartbeat(silence.is_none());
+    match silence {
+        _ if !is_leader => {}
+        Some(why) => tracing::warn!("the leader is stopping its heartbeats, so that another can be elected: {why}"),
+        None => tracing::info!("the leader is resuming its heartbeats"),
     }
 }
 

@@ -332,6 +332,11 @@ impl<Out> LinkSender<Out> {
         self.shared.pulse.lock().partly_received_at
     }
 
+    /// How many bytes of an incomplete frame have arrived; 0 between frames.
+    pub fn partly_received_bytes(&self) -> usize {
+        self.shared.pulse.lock().partly_received_bytes
+    }
+
     /// Whether the link is still open. An open link can still be silent.
     pub fn is_open(&self) -> bool {
         !self.shared.closed.is_cancelled()
@@ -445,9 +450,11 @@ impl LinkCore {
                     received.send(message).await.map_err(|_| io::ErrorKind::BrokenPipe)?;
                 }
             }
+            let mut pulse = self.pulse.lock();
+            pulse.partly_received_bytes = buffer.len();
             // The buffer still holds a partial frame, so a large message is in flight.
             if !buffer.is_empty() {
-                self.pulse.lock().partly_received_at = Some(now);
+                pulse.partly_received_at = Some(now);
             }
         }
     }

@@ -26,6 +26,7 @@ pub(super) struct Pulse {
     fell_silent: [Option<Instant>; 2],
     round_trips: VecDeque<(Instant, Duration)>,
     pub(super) partly_received_at: Option<Instant>,
+    pub(super) partly_received_bytes: usize,
 }
 
 impl Pulse {
@@ -36,6 +37,7 @@ impl Pulse {
             fell_silent: [None; 2],
             round_trips: VecDeque::new(),
             partly_received_at: None,
+            partly_received_bytes: 0,
         }
     }
 
