@@ -68,7 +68,7 @@ pub(crate) async fn readyz(
     Query(query): Query<ReadyQuery>,
     id: RequestId,
 ) -> Result<&'static str, ApiFailure> {
-    if !query.trading && !is_starting(&app) {
+    if !query.trading && Start::of(&app).is_over() {
         return check_not_cut_off(&app, &id).await.map(|()| "ready\n");
     }
     let started = Instant::now();
@@ -91,13 +91,60 @@ pub(crate) async fn readyz(
     Ok("ready\n")
 }
 
-/// Whether this frontend is new, and still waits for a leader and the catalog, so that its cache works from the first
-/// request on. An outage must not keep it out of the load balancer for long, unless there is no cluster at all.
-fn is_starting(app: &App) -> bool {
-    let directory = app.gateway.replicas.directory();
-    let has_lost_leader = directory.cluster().is_some() && directory.leader().is_none();
-    let has_waited = app.started.elapsed() > START_PATIENCE && directory.persistent_problem().is_none();
-    !(app.was_ready.load(Ordering::Relaxed) || has_lost_leader || has_waited)
+/// What a frontend knows about its own start.
+#[derive(Debug, Default)]
+struct Start {
+    uptime: Duration,
+    was_ready: bool,
+    /// Whether it has seen a leader before, and has none now.
+    has_lost_leader: bool,
+    /// Whether waiting cannot produce a leader, for example because the cluster was never created.
+    needs_operator: bool,
+}
+
+impl Start {
+    fn of(app: &App) -> Self {
+        let directory = app.gateway.replicas.directory();
+        Self {
+            uptime: app.started.elapsed(),
+            was_ready: app.was_ready.load(Ordering::Relaxed),
+            has_lost_leader: directory.cluster().is_some() && directory.leader().is_none(),
+            needs_operator: directory.persistent_problem().is_some(),
+        }
+    }
+
+    /// A new frontend waits for a leader and the catalog, so that its cache works from the first request on. An outage
+    /// must not keep it out of the load balancer for long, unless there is no cluster at all.
+    fn is_over(&self) -> bool {
+        self.was_ready || self.has_lost_leader || (self.uptime > START_PATIENCE && !self.needs_operator)
+    }
+}
+
+/// What a frontend without a leader can find out about the rest of the cluster.
+#[derive(Debug, Default)]
+struct Surroundings {
+    is_catalog_ready: bool,
+    /// Whether a follower hears from a leader that this frontend cannot reach.
+    follower_has_leader: bool,
+    /// Whether the replicas that this frontend cannot observe are too few for a quorum.
+    rules_out_a_leader: bool,
+    /// How many frontends are connected to the catalog, including this one.
+    frontends_at_catalog: usize,
+}
+
+impl Surroundings {
+    /// Whether another frontend may be able to trade, so that the load balancer should prefer it.
+    fn others_may_trade(&self) -> bool {
+        // The catalog is ready only under a lease from a working leader.
+        if self.is_catalog_ready || self.follower_has_leader {
+            return true;
+        }
+        // Unresponsive replicas may be dead, or may be trading on the other side of a partition. If the catalog hears
+        // another frontend and no leader, at least this host is not the only one cut off. This frontend's own
+        // connection proves nothing, because the catalog may run on the same host.
+        let catalog_hears_another = self.frontends_at_catalog > 1;
+        !self.rules_out_a_leader && !catalog_hears_another
+    }
 }
 
 /// Fails if this frontend has no leader, unless it sees evidence that no other frontend has one either.
@@ -106,14 +153,17 @@ async fn check_not_cut_off(app: &App, id: &RequestId) -> Result<(), ApiFailure> 
     if replicas.leaderless_for().is_none_or(|time| time < LEADERLESS_PATIENCE) {
         return Ok(());
     }
-    let (catalog, frontends) = tokio::join!(app.catalog.check_ready(id), app.catalog.connected_frontends(id));
+    let (catalog, frontends_at_catalog) =
+        tokio::join!(app.catalog.check_ready(id), app.catalog.connected_frontends(id));
     let directory = replicas.directory();
-    // The catalog is ready only under a lease from a working leader.
-    let others_have_leader = catalog.is_ok() || !directory.unreachable_leader().is_empty();
-    // Unresponsive replicas may be dead, or may be trading on the other side of a partition. If the catalog hears
-    // another frontend and no leader, at least this host is not the only one cut off.
-    let is_outage = !others_have_leader && (directory.rules_out_a_leader() || frontends > 1);
-    if is_outage || directory.leader().is_some() { Ok(()) } else { Err(directory.why_no_leader().into()) }
+    let seen = Surroundings {
+        is_catalog_ready: catalog.is_ok(),
+        follower_has_leader: !directory.unreachable_leader().is_empty(),
+        rules_out_a_leader: directory.rules_out_a_leader(),
+        frontends_at_catalog,
+    };
+    // A leader may have appeared while the catalog was asked.
+    if directory.leader().is_none() && seen.others_may_trade() { Err(directory.why_no_leader().into()) } else { Ok(()) }
 }
 
 /// Checks that a newly started frontend can serve lookups. Normally that takes the catalog. It may be down or slow for
@@ -156,4 +206,42 @@ async fn check_catalog(app: &App, id: &RequestId) -> Result<(), ApiFailure> {
     };
     // Whatever the catalog's error was, report it as `catalog_unavailable`, because trades still work.
     Err(ApiFailure::new(ErrorKind::CatalogUnavailable, error.message))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_frontend_without_a_leader_leaves_the_load_balancer_unless_all_have_none() {
+        let with_frontends = |frontends_at_catalog| Surroundings { frontends_at_catalog, ..Surroundings::default() };
+        for (situation, seen, leaves) in [
+            ("it reaches nobody", with_frontends(0), true),
+            ("its host, which also has the catalog, is cut off", with_frontends(1), true),
+            ("the catalog hears another frontend, but no leader", with_frontends(2), false),
+            (
+                "most replicas are known to be down",
+                Surroundings { rules_out_a_leader: true, ..with_frontends(1) },
+                false,
+            ),
+            ("the catalog has a lease", Surroundings { is_catalog_ready: true, ..with_frontends(2) }, true),
+            ("a follower has a leader", Surroundings { follower_has_leader: true, ..with_frontends(2) }, true),
+        ] {
+            assert_eq!(seen.others_may_trade(), leaves, "{situation}");
+        }
+    }
+
+    #[test]
+    fn a_new_frontend_joins_the_load_balancer_in_an_outage_but_not_without_a_cluster() {
+        let late = || Start { uptime: 2 * START_PATIENCE, ..Start::default() };
+        for (situation, start, is_over) in [
+            ("it has just started", Start::default(), false),
+            ("it was ready", Start { was_ready: true, ..Start::default() }, true),
+            ("a failover has interrupted its start", Start { has_lost_leader: true, ..Start::default() }, true),
+            ("it has started during an outage", late(), true),
+            ("there is no cluster", Start { needs_operator: true, ..late() }, false),
+        ] {
+            assert_eq!(start.is_over(), is_over, "{situation}");
+        }
+    }
 }

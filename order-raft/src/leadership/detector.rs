@@ -95,6 +95,34 @@ fn ranks_of_agreeing(losses: impl IntoIterator<Item = (RaftId, Option<LostLeader
     losses.into_iter().filter_map(rank).collect()
 }
 
+/// What decides whether Raft's own timer may start an election.
+#[derive(Debug, Default)]
+struct ElectionTimer {
+    /// Whether the cluster is new, and the replica with the highest id still has its head start.
+    awaits_first_election: bool,
+    /// Whether parts of a large append are arriving from the leader.
+    is_receiving: bool,
+    /// The time since this replica last got an append or took part in an election; `None` if it never has.
+    quiet_for: Option<Duration>,
+    quorum_sync_time: Duration,
+    /// The number of voters with a higher id. Each of them gets its chance before this replica.
+    higher_voters: u32,
+}
+
+impl ElectionTimer {
+    fn may_fire(&self) -> bool {
+        // On a congested link, the leader's heartbeats queue behind the packets of a large append. Raft sees only whole
+        // messages, and would replace a leader that is working.
+        if self.awaits_first_election || self.is_receiving {
+            return false;
+        }
+        // An election in progress may still be waiting for slow disks. With fast disks, this wait is far shorter than
+        // any election timeout.
+        let wait = self.quorum_sync_time * (SYNCS_PER_ELECTION_STEP + self.higher_voters * SYNCS_PER_RANK);
+        self.quiet_for.is_none_or(|time| time >= wait)
+    }
+}
+
 /// The leader that this replica follows.
 #[derive(Debug, Clone)]
 struct FollowedLeader {
@@ -198,25 +226,21 @@ impl Detector {
         shutdown.run_until_cancelled(watching).await;
     }
 
-    /// Whether Raft's timer may start an election now. It is held back while an election in progress may still be
-    /// waiting for slow disks. With fast disks, that wait is far shorter than any election timeout.
+    /// Whether Raft's timer may start an election now.
     fn may_time_out(&mut self) -> bool {
         let metrics = self.raft.metrics();
         let report = metrics.borrow_watched();
         // End the wait for a new cluster's first election if it has expired or a leader is known.
         self.first_election_at.take_if(|at| Instant::now() >= *at || report.current_leader.is_some());
-        let members = &report.membership_config;
-        let slowest_needed = *self.peers.quorum_sync_time.lock();
-        // `rank` is the number of voters with a higher id. Each of them gets its chance before this replica.
-        let rank = members.voter_ids().filter(|id| *id > report.id).count() as u32;
-        let wait = slowest_needed * (SYNCS_PER_ELECTION_STEP + rank * SYNCS_PER_RANK);
-        // On a slow link, a large append can take longer than its leader keeps sending heartbeats. A successor would
-        // have to restart the transfer.
         let received_at = report.current_leader.and_then(|leader| self.peers.get(leader).state().partly_received_at());
-        let is_receiving = received_at.is_some_and(|at| at.elapsed() < self.peers.leader_silence_max);
-        !is_receiving
-            && self.first_election_at.is_none()
-            && self.peers.progress_at.lock().is_none_or(|at| at.elapsed() >= wait)
+        let timer = ElectionTimer {
+            awaits_first_election: self.first_election_at.is_some(),
+            is_receiving: received_at.is_some_and(|at| at.elapsed() < self.peers.leader_silence_max),
+            quiet_for: self.peers.progress_at.lock().map(|at| at.elapsed()),
+            quorum_sync_time: *self.peers.quorum_sync_time.lock(),
+            higher_voters: report.membership_config.voter_ids().filter(|id| *id > report.id).count() as u32,
+        };
+        timer.may_fire()
     }
 
     /// When the leader's last message arrived; `None` unless this replica follows a leader that it still hears from.
@@ -308,5 +332,27 @@ mod tests {
         assert_eq!(next_action(voter(2, 8), &[voter(1, 9)], 3), ElectionAction::Defer);
         assert_eq!(next_action(voter(1, 9), &[voter(2, 9)], 3), ElectionAction::Defer, "the higher id goes first");
         assert_eq!(next_action(voter(2, 9), &[voter(1, 9)], 3), ElectionAction::Campaign);
+    }
+
+    #[test]
+    fn the_election_timer_interrupts_neither_a_slow_election_nor_a_slow_append() {
+        let idle = ElectionTimer::default;
+        let on_slow_disks = |quiet_s, higher_voters| ElectionTimer {
+            quiet_for: Some(Duration::from_secs(quiet_s)),
+            quorum_sync_time: Duration::from_secs(1),
+            higher_voters,
+            ..idle()
+        };
+        for (situation, timer, may_fire) in [
+            ("nothing has happened yet", idle(), true),
+            ("another replica has a head start", ElectionTimer { awaits_first_election: true, ..idle() }, false),
+            ("an append is arriving", ElectionTimer { is_receiving: true, ..idle() }, false),
+            ("votes are being synced", on_slow_disks(5, 0), false),
+            ("that election has failed", on_slow_disks(6, 0), true),
+            ("a higher id goes first", on_slow_disks(7, 1), false),
+            ("that replica has had its chance", on_slow_disks(8, 1), true),
+        ] {
+            assert_eq!(timer.may_fire(), may_fire, "{situation}");
+        }
     }
 }

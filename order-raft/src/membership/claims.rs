@@ -9,7 +9,7 @@ use std::{
 };
 
 use axum::extract::Request;
-use bazaar_protocol::{ReplicaId, internal::ClientHello};
+use bazaar_protocol::{ReplicaId, api::is_restored_after, internal::ClientHello};
 use bazaar_runtime::{link::Hello, security::tls::Identity};
 use parking_lot::Mutex;
 
@@ -64,5 +64,49 @@ impl ClusterClaims {
     /// The cluster recently claimed by the catalog, or else by a frontend.
     pub(crate) fn expected(&self) -> Option<String> {
         self.expected_by(Claimant::Catalog).or_else(|| self.expected_by(Claimant::Frontend))
+    }
+}
+
+/// The cluster that a running replica belongs to.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct OwnCluster<'a> {
+    pub(crate) id: &'a str,
+    /// Whether it has no stocks.
+    pub(crate) is_empty: bool,
+    /// Whether a catalog of this cluster has connected to the replica.
+    pub(crate) has_catalog: bool,
+}
+
+impl OwnCluster<'_> {
+    /// Whether this cluster has accidentally taken the place of the one that a catalog has `claimed`. That happens in
+    /// two ways: an empty cluster was created while the catalog was down, or replicas were started from their old
+    /// directories after a restore.
+    pub(crate) fn has_displaced(self, claimed: &str) -> bool {
+        // If this cluster has its own catalog, the other catalog merely has wrong addresses.
+        if claimed == self.id || self.has_catalog {
+            return false;
+        }
+        self.is_empty || is_restored_after(claimed, self.id)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_empty_or_superseded_cluster_yields_to_the_claim_of_a_catalog() {
+        let used = OwnCluster { id: "a", is_empty: false, has_catalog: false };
+        let empty = OwnCluster { is_empty: true, ..used };
+        for (situation, own, claimed, yields) in [
+            ("a first start", empty, "a", false),
+            ("all disks were lost", empty, "b", true),
+            ("a foreign catalog", used, "b", false),
+            ("old directories after a restore", used, "restored-1", true),
+            ("a catalog from before the restore", OwnCluster { id: "restored-2", ..used }, "restored-1", false),
+            ("a foreign catalog beside its own", OwnCluster { has_catalog: true, ..used }, "restored-1", false),
+        ] {
+            assert_eq!(own.has_displaced(claimed), yields, "{situation}");
+        }
     }
 }

@@ -47,7 +47,7 @@ use crate::{
         fault::Fault,
         formats::Plain,
         problems::Problems,
-        types::{LogId, RaftId, TypeConfig},
+        types::{Entry, LogId, RaftId, TypeConfig},
     },
     state_machine::condition::Condition,
 };
@@ -157,6 +157,16 @@ async fn accept<P: RaftPeer>(State(server): State<Arc<Server<P>>>, request: Requ
     let serving = Arc::clone(&server).serve(link, from, kind);
     server.links.spawn(server.shutdown.clone().run_until_cancelled_owned(serving));
     Ok(response)
+}
+
+/// Whether a follower whose disk has this much `room` accepts an append with these `entries`.
+///
+/// It rejects entries while the disk is exhausted, because a failed write would terminate the process. It still votes
+/// and receives heartbeats, and catches up when it has space. The exception is the blank entry that starts a term,
+/// because a new leader cannot even serve reads until that entry is committed.
+fn has_room_for(entries: &[Entry], room: Room) -> bool {
+    let begins_term = entries.iter().any(|entry| matches!(entry.payload, EntryPayload::Blank));
+    room != Room::Exhausted || entries.is_empty() || begins_term
 }
 
 /// Sends the `result` of a call back over `link` to its `caller`. An error is sent as its text.
@@ -274,11 +284,7 @@ impl<P: RaftPeer> Server<P> {
         if let Some(committed) = request.leader_commit {
             self.condition.record_leader_commit(committed.index);
         }
-        // Reject new entries while the disk is full, because a failed write would terminate the process. This replica
-        // still votes and receives heartbeats, and catches up when it has space. The exception is the blank entry that
-        // starts a term, because a new leader cannot even serve reads until that entry is committed.
-        let begins_term = request.entries.iter().any(|entry| matches!(entry.payload, EntryPayload::Blank));
-        if !request.entries.is_empty() && !begins_term && *self.condition.room.lock() == Room::Exhausted {
+        if !has_room_for(&request.entries, *self.condition.room.lock()) {
             return Err(anyhow!("its disk is full"));
         }
         let response = self.peer.append(request).await?;
@@ -372,6 +378,27 @@ impl<P: RaftPeer> Server<P> {
         let is_new = self.refusals.note(from, &error.to_string());
         if is_new {
             tracing::error!("cannot install the snapshot from replica {from}: {error}");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::log_store::test_entries::log_id;
+
+    #[test]
+    fn an_exhausted_disk_accepts_only_heartbeats_and_the_start_of_a_term() {
+        let entry = |payload| Entry { log_id: log_id(4, 9), payload };
+        let ordinary = || entry(EntryPayload::Membership(Default::default()));
+        for (situation, entries, room, accepts) in [
+            ("there is space", vec![ordinary()], Room::Enough, true),
+            ("the reserve is in use", vec![ordinary()], Room::Reserve, true),
+            ("the reserve is used up", vec![ordinary()], Room::Exhausted, false),
+            ("a heartbeat", vec![], Room::Exhausted, true),
+            ("a new term", vec![ordinary(), entry(EntryPayload::Blank)], Room::Exhausted, true),
+        ] {
+            assert_eq!(has_room_for(&entries, room), accepts, "{situation}");
         }
     }
 }

@@ -66,17 +66,22 @@ async fn compare_with_voters(node: &Node) {
         // An error can be ignored here, because the store records its own failed reads.
         let _ = compare(node, id, summary).await;
     }
-    // If two replicas differ, either may be wrong. A replica stops only if it contradicts a majority.
     let peers = node.comparisons.lock();
     let others: Vec<String> =
         peers.iter().filter(|(_, peer)| peer.differs).map(|(id, _)| id.replica.to_string()).collect();
     metrics::DIVERGED.gauge().set(f64::from(!others.is_empty()));
-    if others.len() > voters.len() / 2 {
+    if is_outvoted(others.len(), voters.len()) {
         let orders = node.state.totals().orders;
         let others = others.join(", ");
         let message = format!("its orders differ from the majority's (replicas {others}); it has {orders} orders");
         node.state.fail(Fault::new(FaultKind::Diverged, message));
     }
+}
+
+/// Whether a replica must stop because its orders contradict those of `differing` other voters. If two replicas differ,
+/// either may be wrong, so it takes a majority of all `voters`.
+fn is_outvoted(differing: usize, voters: usize) -> bool {
+    differing > voters / 2
 }
 
 /// Compares this replica's state with a summary from the voter `id`, and records the result.
@@ -120,4 +125,18 @@ fn is_replaced(id: RaftId, own: &StoredMembership, committed: &StoredMembership,
         && committed.nodes().any(|(other, member)| {
             other.replica == id.replica && [addresses, ports.apply(id, addresses)].contains(&member)
         })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_replica_stops_only_if_it_contradicts_a_majority() {
+        for (differing, voters, stops) in
+            [(0, 1, false), (1, 2, false), (1, 3, false), (2, 3, true), (2, 4, false), (2, 5, false), (3, 5, true)]
+        {
+            assert_eq!(is_outvoted(differing, voters), stops, "{differing} of {voters}");
+        }
+    }
 }

@@ -78,14 +78,32 @@ pub(super) async fn purge_log(node: &Node, report: &RaftMetrics) {
 
 /// Whether a follower that is catching up may be missing the entry at `index`.
 fn is_needed(node: &Node, report: &RaftMetrics, index: u64) -> bool {
-    let is_catching_up = |id: RaftId| {
+    let follower = |id: RaftId, matched| {
+        let is_restoring = node.peers.get(id).state().is_restoring();
         let has_failed = node.peers.failure(id).is_some() || node.peers.refusal(id).is_some();
+        Follower { matched, is_restoring, has_failed, responds: node.responded_recently(report, id) }
+    };
+    report.replication.iter().flatten().any(|(id, matched)| follower(*id, *matched).needs(index))
+}
+
+/// What a leader knows about a follower when it wants to purge entries.
+#[derive(Debug, Clone, Copy)]
+struct Follower {
+    matched: Option<LogId>,
+    responds: bool,
+    /// Whether the last attempt to connect to it, or to send it a snapshot, has failed.
+    has_failed: bool,
+    is_restoring: bool,
+}
+
+impl Follower {
+    /// Whether the leader should keep the entry at `index` for this follower.
+    fn needs(self, index: u64) -> bool {
         // A follower receiving a snapshot counts even if it seems to have failed. The transfer can starve heartbeats
         // and new connections, and a recorded rejection may belong to an earlier transfer.
-        let is_restoring = node.peers.get(id).state().is_restoring();
-        is_restoring || (!has_failed && node.responded_recently(report, id))
-    };
-    report.replication.iter().flatten().any(|(id, matched)| may_be_missing(*matched, index) && is_catching_up(*id))
+        let is_catching_up = self.is_restoring || (self.responds && !self.has_failed);
+        is_catching_up && may_be_missing(self.matched, index)
+    }
 }
 
 /// Whether a follower may be missing the entry at `index`. `matched` is the last entry that it is known to have. A new
@@ -159,14 +177,23 @@ async fn force_purge(node: &Node, report: &RaftMetrics, index: u64) {
 
 #[cfg(test)]
 mod tests {
-    use super::{LogAction, log_action, may_be_missing};
+    use super::{Follower, LogAction, log_action};
     use crate::raft::log_store::test_entries::log_id;
 
     #[test]
-    fn a_follower_whose_position_is_unknown_may_lack_any_entry() {
-        assert!(may_be_missing(None, 0));
-        assert!(may_be_missing(Some(log_id(4, 8)), 9));
-        assert!(!may_be_missing(Some(log_id(4, 9)), 9));
+    fn entries_are_kept_only_for_a_follower_that_is_catching_up() {
+        let behind = Follower { matched: Some(log_id(4, 8)), responds: true, has_failed: false, is_restoring: false };
+        let down = Follower { responds: false, has_failed: true, ..behind };
+        for (situation, follower, is_kept) in [
+            ("it is behind", behind, true),
+            ("it has the entry", Follower { matched: Some(log_id(4, 9)), ..behind }, false),
+            ("its position is unknown", Follower { matched: None, ..behind }, true),
+            ("it hangs", Follower { responds: false, ..behind }, false),
+            ("it rejects snapshots", Follower { has_failed: true, ..behind }, false),
+            ("a snapshot congests its link", Follower { is_restoring: true, ..down }, true),
+        ] {
+            assert_eq!(follower.needs(9), is_kept, "{situation}");
+        }
     }
 
     #[test]

@@ -343,15 +343,11 @@ impl Node {
             problems.extend(problem.map(|problem| (*id, problem)));
         }
         let working = running.len() - problems.len();
-        let quorum = voters.len() / 2 + 1;
-        if working >= quorum {
-            return Ok(());
-        }
-        // If most disks are full, promoting a replica with a larger disk is the way out. So allow a change that adds a
-        // working voter, as long as a majority responds. The full disks store that change in their reserve.
+        let responding = responses.iter().filter(|has_responded| **has_responded).count();
         let present: BTreeSet<RaftId> = report.membership_config.voter_ids().collect();
         let adds_working_voter = voters.difference(&present).any(|id| !problems.contains_key(id));
-        if adds_working_voter && responses.iter().filter(|has_responded| **has_responded).count() >= quorum {
+        let proposed = ProposedVoters { total: voters.len(), responding, working, adds_working_voter };
+        if proposed.are_enough() {
             return Ok(());
         }
         let reasons: String = problems.values().flat_map(|problem| ["; ", problem]).collect();
@@ -442,6 +438,26 @@ impl Node {
     }
 }
 
+/// The voters that a cluster would have after a membership change.
+#[derive(Debug, Clone, Copy)]
+struct ProposedVoters {
+    total: usize,
+    responding: usize,
+    /// How many of those that respond also store entries, and have space for more.
+    working: usize,
+    adds_working_voter: bool,
+}
+
+impl ProposedVoters {
+    /// Whether the change may go ahead.
+    fn are_enough(self) -> bool {
+        let quorum = self.total / 2 + 1;
+        // If most disks are full, promoting a replica with a larger disk is the way out. So allow a change that adds a
+        // working voter, as long as a majority responds. The full disks store that change in their reserve.
+        self.working >= quorum || (self.adds_working_voter && self.responding >= quorum)
+    }
+}
+
 /// Whether the cluster is in joint consensus, with both an old and a new voter set.
 fn is_joint(report: &RaftMetrics) -> bool {
     report.membership_config.membership().get_joint_config().len() > 1
@@ -455,4 +471,23 @@ fn conflict(text: impl Into<String>) -> ApiError {
 /// The error for a membership change that cannot run now, but may succeed on retry.
 fn busy(text: impl Into<String>) -> ApiError {
     ApiError::new(ErrorKind::MembershipBusy, text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_change_needs_a_working_majority_unless_it_relieves_full_disks() {
+        for (situation, total, responding, working, adds_working_voter, is_allowed) in [
+            ("one of three is down", 3, 2, 2, false, true),
+            ("one of the remaining two is down", 2, 1, 1, false, false),
+            ("one of the remaining two is full", 2, 2, 1, false, false),
+            ("a large disk replaces one of three full ones", 3, 3, 1, true, true),
+            ("a fourth voter joins while two are down", 4, 2, 2, true, false),
+        ] {
+            let proposed = ProposedVoters { total, responding, working, adds_working_voter };
+            assert_eq!(proposed.are_enough(), is_allowed, "{situation}");
+        }
+    }
 }

@@ -83,7 +83,7 @@ use std::{
 
 use bazaar_protocol::{
     ApiError, CommitStatus, ErrorKind, MonotonicTime, ReplicaId,
-    api::{LOST_CLUSTER_HINT, Role, ServiceAddress, is_restored_after},
+    api::{LOST_CLUSTER_HINT, Role, ServiceAddress},
     config::ClusterConfig,
     internal::{LeaseGrant, StatusReport, Submitted},
     query::{Query, QueryResult, TypedQuery},
@@ -111,7 +111,7 @@ use crate::{
     },
     leadership::{followers::Followers, frontends::Frontends, roster::Roster},
     membership::{
-        claims::{Claimant, ClusterClaims},
+        claims::{Claimant, ClusterClaims, OwnCluster},
         quorum_value,
     },
     network::{Liveness, Peers},
@@ -339,14 +339,11 @@ impl Node {
     }
 
     /// Returns the id of the catalog's cluster if this cluster has taken its place accidentally, and so must not serve.
-    /// That happens in two ways: an empty cluster was created while the catalog was down, or replicas were started from
-    /// their old directories after a restore.
     fn expected_cluster(&self) -> Option<String> {
-        let expected = self.claims.expected_by(Claimant::Catalog).filter(|expected| *expected != self.cluster_id)?;
-        // The catalog's cluster is the right one if this cluster is empty, or if the catalog's was restored later.
-        let is_outranked = self.state.stock_count() == 0 || is_restored_after(&expected, &self.cluster_id);
-        // If a catalog of this cluster has connected, the other catalog merely has wrong addresses, and is ignored.
-        if is_outranked && !self.catalog.has_connected() { Some(expected) } else { None }
+        let expected = self.claims.expected_by(Claimant::Catalog)?;
+        let is_empty = self.state.stock_count() == 0;
+        let own = OwnCluster { id: &self.cluster_id, is_empty, has_catalog: self.catalog.has_connected() };
+        own.has_displaced(&expected).then_some(expected)
     }
 
     /// Submits operations to the log, and returns once they are committed, applied and released.

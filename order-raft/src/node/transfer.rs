@@ -62,6 +62,29 @@ impl Drop for TransferGuard<'_> {
     }
 }
 
+/// What a leader knows about a follower that might take over.
+#[derive(Debug, Clone, Copy)]
+struct Successor {
+    /// Whether it responds, stores entries in time, and has free disk space.
+    works: bool,
+    is_corrupt: bool,
+    sync_time: Duration,
+}
+
+impl Successor {
+    /// Whether a transfer to this follower leaves the cluster no worse off. Trades do not wait for a follower whose disk
+    /// is far slower than a quorum's, but during a transfer to it they would. It would also lose its election, because
+    /// the others' timers allow only for a quorum's disks.
+    fn is_fit(self, quorum_sync_time: Duration, election_timeout: Duration) -> bool {
+        self.works && !self.is_corrupt && !is_far_slower(self.sync_time, quorum_sync_time, election_timeout)
+    }
+}
+
+/// Compares two sync latencies. A difference below the election timeout is ignored.
+fn is_far_slower(time: Duration, other: Duration, election_timeout: Duration) -> bool {
+    time > 2 * other + election_timeout
+}
+
 impl Node {
     /// Transfers leadership, if this replica has it, to the follower with the longest log. A replica does this before
     /// it stops, so that clients need not wait for failure detection and an election.
@@ -98,25 +121,23 @@ impl Node {
         Err(first_error.unwrap_or_else(|| ApiError::new(ErrorKind::TransferFailed, "no other voter is responding")))
     }
 
-    /// Whether a follower could take over: it responds, stores entries in time, has free disk space, and can read all
-    /// its data.
+    /// Whether a follower could take over.
     pub(super) fn is_fit_to_lead(&self, report: &RaftMetrics, id: RaftId) -> bool {
-        self.why_not_working(report, id).is_none()
-            && self.too_slow_sync(id).is_none()
-            && !self.peers.get(id).status().is_some_and(|status| status.is_corrupt)
+        let successor = Successor {
+            works: self.why_not_working(report, id).is_none(),
+            is_corrupt: self.peers.get(id).status().is_some_and(|status| status.is_corrupt),
+            sync_time: self.sync_time_of(id),
+        };
+        successor.is_fit(*self.peers.quorum_sync_time.lock(), self.election_timeout())
     }
 
-    /// A follower's sync latency, if it is far higher than the quorum's. Trades do not wait for such a follower, but
-    /// during a transfer to it they would. It would also lose its election, because the others' timers allow only for a
-    /// quorum's disks.
-    fn too_slow_sync(&self, id: RaftId) -> Option<Duration> {
-        let of_quorum = *self.peers.quorum_sync_time.lock();
-        self.peers.get(id).status().map(|status| status.sync_time).filter(|time| self.is_far_slower(*time, of_quorum))
+    /// A peer's fsync latency; zero if it is unknown.
+    fn sync_time_of(&self, id: RaftId) -> Duration {
+        self.peers.get(id).status().map(|status| status.sync_time).unwrap_or_default()
     }
 
-    /// Compares two sync latencies. A difference below the election timeout is ignored.
-    fn is_far_slower(&self, time: Duration, other: Duration) -> bool {
-        time > 2 * other + Duration::from_millis(self.config.raft.election_timeout_ms)
+    fn election_timeout(&self) -> Duration {
+        Duration::from_millis(self.config.raft.election_timeout_ms)
     }
 
     /// Tells the leader that this replica could take over. Called when a frontend reaches this replica but not the
@@ -126,8 +147,8 @@ impl Node {
         let report = self.raft_metrics();
         let is_voter = report.membership_config.voter_ids().any(|voter| voter == self.raft_id);
         let Some(leader) = report.current_leader else { return };
-        let leaders_sync = self.peers.get(leader).status().map(|status| status.sync_time).unwrap_or_default();
-        if !is_voter || !self.hears_leader() || self.is_far_slower(self.log.sync_time(), leaders_sync) {
+        let is_slow = is_far_slower(self.log.sync_time(), self.sync_time_of(leader), self.election_timeout());
+        if !is_voter || !self.hears_leader() || is_slow {
             return;
         }
         // Mark the current leader as unreachable for frontends. Otherwise, after taking over, this replica might
@@ -168,7 +189,8 @@ impl Node {
         let term = report.current_term;
         // These checks come first, while trades still flow. A transfer to a slow, dead or lagging voter would stop
         // trading until openraft's timer starts the next election.
-        if let Some(time) = self.too_slow_sync(to) {
+        let time = self.sync_time_of(to);
+        if is_far_slower(time, *self.peers.quorum_sync_time.lock(), self.election_timeout()) {
             return Err(failed(&format!("cannot take over: its disk takes {} ms per fsync", time.as_millis())));
         }
         // Compute the timeouts now. The successor's disk may become slower, and trades must not wait longer for that.
@@ -287,7 +309,7 @@ pub(super) fn lag_entries(report: &RaftMetrics, member: RaftId) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
-    use super::TransferState;
+    use super::*;
 
     #[test]
     fn one_transfer_runs_at_a_time_and_ends_with_its_term_or_its_guard() {
@@ -299,5 +321,20 @@ mod tests {
         drop(guard);
         assert_eq!(transfer.successor(7), None);
         assert!(transfer.begin(3, 7).is_some());
+    }
+
+    #[test]
+    fn a_successor_must_work_and_have_intact_data_on_a_comparable_disk() {
+        let millis = Duration::from_millis;
+        let syncing = |ms| Successor { works: true, is_corrupt: false, sync_time: millis(ms) };
+        for (situation, successor, quorum_sync_ms, is_fit) in [
+            ("its disk is somewhat slower", syncing(200), 1, true),
+            ("its disk is far slower", syncing(900), 1, false),
+            ("all disks are slow", syncing(900), 500, true),
+            ("it does not work", Successor { works: false, ..syncing(1) }, 1, false),
+            ("it has corrupt data", Successor { is_corrupt: true, ..syncing(1) }, 1, false),
+        ] {
+            assert_eq!(successor.is_fit(millis(quorum_sync_ms), millis(300)), is_fit, "{situation}");
+        }
     }
 }
