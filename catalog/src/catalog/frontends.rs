@@ -236,10 +236,8 @@ impl Frontends {
             };
             let round_trip = link.round_trip().unwrap_or_default();
             let mut status = budget.status(link.round_trip(), now);
-            // The fault may be at either end of the link, so the message mentions this end too.
-            status.problem = status.problem.map(|problem| format!("{problem} (reported by the catalog)"));
             if !link.is_open() {
-                status = HolderStatus { round_trip_micros: None, problem: Some("not connected to the catalog".into()) };
+                status = HolderStatus::disconnected("not connected to the catalog");
             } else if round_trip > self.leases.ttl() / ROUND_TRIP_TTL_DIVISOR
                 && !self.commit_time.is_zero()
                 && round_trip > self.usual(location) * 2
@@ -247,6 +245,7 @@ impl Frontends {
                 // Distance is reported only if the round trip is more than twice the usual delay. Otherwise all hosts
                 // are about this far apart, and this frontend is not at fault.
                 let millis = round_trip.as_millis();
+                status.is_slow = false;
                 status.problem =
                     Some(format!("gets no lease, because it is too far from the catalog (round trip {millis} ms)"));
             }

@@ -162,13 +162,7 @@ pub(super) async fn ready(
         return Err(ApiFailure::new(ErrorKind::NoLeader, problem));
     }
     let serving = app.catalog.read().serving(app.catalog.clock.now());
-    serving.check().map_err(|mut error| {
-        // A slow leader can be the cause, so the status must not point only at the catalog.
-        if let Some((leader, _)) = app.replicas.directory().leader() {
-            error.message = format!("waiting for the leader, replica {leader}: {}", error.message);
-        }
-        error
-    })?;
+    serving.check()?;
     if !app.catalog.has_first_stocks.load(Ordering::Acquire) {
         return Err(ApiFailure::new(ErrorKind::CatalogUnavailable, "the initial stocks are not listed yet"));
     }

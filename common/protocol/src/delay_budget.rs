@@ -207,13 +207,14 @@ impl DelayBudget {
     /// Describes a connected holder for operators: its round trip, and whether it has stopped renewing or is suspended.
     pub fn status(&self, round_trip: Option<Duration>, now: MonotonicTime) -> HolderStatus {
         let problem = if self.silent_for(now) > self.leases.ttl() {
-            Some("is not renewing its lease; check its host and network".into())
+            Some("lease renewals are not arriving".into())
         } else if self.is_suspended() {
             let millis = round_trip.unwrap_or_default().as_millis();
-            Some(format!("gets no lease until it responds quickly, because it delayed trades (round trip {millis} ms)"))
+            Some(format!("the lease is suspended, because late responses delayed trades (round trip {millis} ms)"))
         } else {
             None
         };
-        HolderStatus { round_trip_micros: round_trip.and_then(|time| time.as_micros().try_into().ok()), problem }
+        let round_trip_micros = round_trip.and_then(|time| time.as_micros().try_into().ok());
+        HolderStatus { round_trip_micros, is_slow: problem.is_some(), problem }
     }
 }

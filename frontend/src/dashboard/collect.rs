@@ -11,7 +11,7 @@ use bazaar_protocol::{
     config::ClusterConfig,
     status::{
         frontends,
-        health::{Absence, FrontendReport, ReplicaReport, assess, healths},
+        health::{Absence, CatalogProblem, FrontendReport, ReplicaReport, assess_for_public, healths},
         raft_view::RaftView,
     },
 };
@@ -114,8 +114,8 @@ impl Collector {
             self.health(*id, address).await
         }));
         let at_catalog = self.get::<Vec<FrontendStatus>>(&self.frontends_url, HEALTH_TIMEOUT);
-        let (healths, catalog, frontend, at_catalog) =
-            join4(healths, self.catalog(), self.frontend(), at_catalog).await;
+        let (healths, catalog, knows_leader, at_catalog) =
+            join4(healths, self.catalog(), self.knows_leader(), at_catalog).await;
         let responses = || healths.iter().filter_map(|(_, health)| health.as_ref().ok());
         // A removed replica may still count itself as a voter.
         let members = responses().max_by_key(|health| health.applied).map_or(&[][..], |health| &health.voters);
@@ -143,17 +143,15 @@ impl Collector {
         let mut frontends = frontends::find(&reports, at_catalog.as_deref().ok());
         // Add this frontend's own report if it has a problem, or if no known frontend takes trades. It knows its own
         // state sooner than the replicas do.
-        if frontend.is_some() || !frontends.iter().any(|known| known.accepts_trades) {
-            frontends.push(FrontendReport::new("of this dashboard", frontend.clone()));
+        if !knows_leader || !frontends.iter().any(|known| known.accepts_trades) {
+            frontends.push(FrontendReport::new("", (!knows_leader).then(|| "searching for the leader".into())));
         }
-        let catalog_absence = match (&catalog, &at_catalog) {
-            _ if is_paused("catalog") => Some(Absence::Paused),
-            (Some(_), Err(error)) => Some(absence(error)),
-            _ => None,
+        let catalog_problem = match (catalog, &at_catalog) {
+            _ if is_paused("catalog") => Some(CatalogProblem::Absent(Absence::Paused)),
+            (Some(_), Err(error)) => Some(CatalogProblem::Absent(absence(error))),
+            (reason, _) => reason.map(CatalogProblem::NotReady),
         };
-        // A request error can contain the catalog's address.
-        let catalog = catalog_absence.as_ref().map(|absence| absence.state().to_owned()).or(catalog);
-        let assessed = |reports: &[ReplicaReport]| assess(reports, catalog.as_deref(), &frontends);
+        let assessed = |reports: &[ReplicaReport]| assess_for_public(reports, catalog_problem.as_ref(), &frontends);
         apply_membership(&mut replicas);
         View {
             at_unix_ms,
@@ -162,9 +160,8 @@ impl Collector {
             route: self.gateway.route(),
             traffic: self.meter.read(at_unix_ms, Counters::parse(&metrics_handle().render())),
             replicas,
-            catalog_absence,
-            catalog_problem: catalog,
-            frontend_problem: frontend,
+            catalog_problem,
+            knows_leader,
             digest_number,
             failovers,
             catch_ups,
@@ -190,13 +187,9 @@ impl Collector {
         }
     }
 
-    /// Returns why this frontend knows no leader for trades, or `None` if it knows one.
-    async fn frontend(&self) -> Option<String> {
-        match timeout(self.with_travel(HEALTH_TIMEOUT), self.gateway.leader()).await {
-            Ok(Ok(_)) => None,
-            Ok(Err(error)) => Some(error.message),
-            Err(_) => Some("searching for the leader".into()),
-        }
+    /// Whether this frontend knows a leader for trades.
+    async fn knows_leader(&self) -> bool {
+        matches!(timeout(self.with_travel(HEALTH_TIMEOUT), self.gateway.leader()).await, Ok(Ok(_)))
     }
 
     /// Adds the Raft state of a replica to its health, and its digest of the orders up to `number`. An unreachable

@@ -73,6 +73,8 @@ pub(crate) fn view() -> View {
     let condition = |summary: &str| ClusterHealth {
         state: ClusterState::Healthy,
         summary: summary.into(),
+        findings: Vec::new(),
+        better_leader: None,
         blocker: None,
         leader_last: Some(40),
     };
@@ -82,8 +84,7 @@ pub(crate) fn view() -> View {
         steady: condition("Healthy: replica 3 leads term 7; can lose 1 more replica"),
         replicas: [1, 2, 3].map(replica).to_vec(),
         catalog_problem: None,
-        catalog_absence: None,
-        frontend_problem: None,
+        knows_leader: true,
         route: Some(3),
         digest_number: 38,
         failovers: Vec::new(),

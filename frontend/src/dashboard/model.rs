@@ -8,7 +8,7 @@ use bazaar_protocol::{
     status::{
         events::RaftEvent,
         failover::{CatchUp, Failover, UnixMs},
-        health::{Absence, ClusterHealth, ReplicaReport},
+        health::{Absence, CatalogProblem, ClusterHealth, ReplicaReport},
         raft_view::RaftView,
     },
 };
@@ -30,11 +30,9 @@ pub(crate) struct View {
     /// The members, and all other replicas that respond. Sorted by ID.
     pub(crate) replicas: Vec<ReplicaState>,
     /// Why the catalog is not ready, or `None` if it is.
-    pub(crate) catalog_problem: Option<String>,
-    /// Why the catalog does not respond; `None` if it does, ready or not.
-    pub(crate) catalog_absence: Option<Absence>,
-    /// Why this frontend is not ready, or `None` if it is.
-    pub(crate) frontend_problem: Option<String>,
+    pub(crate) catalog_problem: Option<CatalogProblem>,
+    /// Whether this frontend knows a leader for trades.
+    pub(crate) knows_leader: bool,
     /// The replica to which this frontend sends trades.
     pub(crate) route: Option<ReplicaId>,
     /// The last order that the digests cover.

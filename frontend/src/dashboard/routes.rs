@@ -91,7 +91,8 @@ async fn entry(
     Ok(match log_entry::fetch(&ui.caller, &admin, index, &sender).await {
         Ok(entry) => Html(render::entry_page(replica, index, Ok(&entry)).into_string()).into_response(),
         Err(error) => {
-            let page = Html(render::entry_page(replica, index, Err(&format!("{error:#}"))).into_string());
+            // The causes of the error are left out, because they can name the replica's host.
+            let page = Html(render::entry_page(replica, index, Err(&error.to_string())).into_string());
             (StatusCode::BAD_GATEWAY, page).into_response()
         }
     })

@@ -194,7 +194,7 @@ impl CatalogHolder {
         let now = self.clock.now();
         let round_trip = known.link.as_ref().and_then(LinkSender::round_trip);
         let problem = if now < known.interrupted_until { Some("loses contact".into()) } else { None };
-        HolderStatus { problem, ..known.budget.status(round_trip, now) }
+        HolderStatus { is_slow: problem.is_some(), problem, ..known.budget.status(round_trip, now) }
     }
 
     /// The state of the catalog's link, for the leader's health report: its round trip, and any problem.
@@ -204,10 +204,11 @@ impl CatalogHolder {
         match known.link.as_ref().filter(|link| link.is_open()) {
             Some(link) if has_rival => HolderStatus {
                 problem: Some("a second catalog is running; stop one".into()),
+                is_slow: false,
                 ..known.budget.status(link.round_trip(), self.clock.now())
             },
             Some(link) => known.budget.status(link.round_trip(), self.clock.now()),
-            None => HolderStatus { round_trip_micros: None, problem: Some("not connected to the leader".into()) },
+            None => HolderStatus::disconnected("not connected to the leader"),
         }
     }
 }

@@ -64,6 +64,25 @@ const BACKOFF_RESET: Duration = Duration::from_secs(3_600);
 /// The minimum reduction in quorum round trip that justifies a transfer. A smaller gain is not worth an election.
 pub const GAIN_MIN: Duration = Duration::from_millis(3);
 
+/// The moving average of how late a process's timers fire. That is also about how long each message waits for its thread.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct TimerLag(Duration);
+
+impl TimerLag {
+    /// A longer delay counts as this much, so that a single pause does not look like a lasting lack of CPU time.
+    const SAMPLE_MAX: Duration = Duration::from_millis(300);
+
+    /// Records how late a timer fired.
+    pub fn note(&mut self, lateness: Duration) {
+        self.0 = (self.0 * 7 + lateness.min(Self::SAMPLE_MAX)) / 8;
+    }
+
+    /// The average over about the last eight timers.
+    pub fn average(self) -> Duration {
+        self.0
+    }
+}
+
 /// Decides when a leader transfers leadership to a follower that has a much shorter round trip to a quorum. It is kept
 /// across terms, so that repeated transfers become rarer.
 #[derive(Debug, Default)]
@@ -72,17 +91,9 @@ pub struct Placement {
     better_since: Option<Instant>,
     /// When this replica last decided to transfer leadership, and how long it had waited before that.
     moved: Option<(Instant, Duration)>,
-    /// The moving average of this process's timer lag.
-    lateness: Duration,
 }
 
 impl Placement {
-    /// Records how late a timer fired. A busy process overestimates round trips, and [`Self::should_move`] compensates
-    /// for that.
-    pub fn note_lateness(&mut self, lateness: Duration) {
-        self.lateness = (self.lateness * 7 + lateness) / 8;
-    }
-
     /// Restarts the wait for a transfer. Call this when there is no closer follower, or no round trip to compare.
     pub fn interrupt(&mut self) {
         self.better_since = None;
@@ -90,10 +101,10 @@ impl Placement {
 
     /// Whether the leader should transfer leadership now. `own` is its round trip to a quorum, and `theirs` is that of
     /// its best follower. The leader's must have been more than twice as long for some time.
-    pub fn should_move(&mut self, own: Duration, theirs: Duration, now: Instant) -> bool {
+    pub fn should_move(&mut self, own: Duration, theirs: Duration, lag: TimerLag, now: Instant) -> bool {
         // A busy leader overestimates round trips, because a probe waits for its thread several times. Any successor
         // would be as busy, so four times the timer lag is added to the required gain.
-        if own < theirs.saturating_mul(2).saturating_add(GAIN_MIN + self.lateness * 4) {
+        if own < theirs.saturating_mul(2).saturating_add(GAIN_MIN + lag.average() * 4) {
             self.interrupt();
             return false;
         }
@@ -116,7 +127,7 @@ impl Placement {
 mod tests {
     use std::time::{Duration, Instant};
 
-    use super::{Placement, Preference};
+    use super::{Placement, Preference, TimerLag};
     use crate::raft::types::RaftId;
 
     const THIRD: RaftId = RaftId { replica: 3, incarnation: 0 };
@@ -124,9 +135,13 @@ mod tests {
     /// The seconds at which a leader with these latencies (in milliseconds) transfers leadership.
     fn moves(own: u64, theirs: u64, lateness: u64) -> Vec<u64> {
         let [own, theirs, lateness] = [own, theirs, lateness].map(Duration::from_millis);
-        let mut placement = Placement { lateness, ..Placement::default() };
+        let mut placement = Placement::default();
         let start = Instant::now();
-        (0..20).filter(|second| placement.should_move(own, theirs, start + Duration::from_secs(*second))).collect()
+        (0..20)
+            .filter(|second| {
+                placement.should_move(own, theirs, TimerLag(lateness), start + Duration::from_secs(*second))
+            })
+            .collect()
     }
 
     #[test]
@@ -160,5 +175,15 @@ mod tests {
             }
         }
         assert_eq!(attempts, [3, 10, 23, 48, 97, 158]);
+    }
+
+    #[test]
+    fn one_long_pause_weighs_less_than_many_short_ones() {
+        let average_ms = |samples_ms: &[u64]| {
+            let mut lag = TimerLag::default();
+            samples_ms.iter().for_each(|ms| lag.note(Duration::from_millis(*ms)));
+            lag.average().as_millis()
+        };
+        assert_eq!([average_ms(&[60_000]), average_ms(&[100; 20])], [37, 93]);
     }
 }

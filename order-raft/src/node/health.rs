@@ -38,10 +38,7 @@ impl Node {
             cluster_version: self.state.cluster_version(),
             binary_version: version::NEWEST,
             catalog: Some(if status.role == Role::Leader {
-                // The fault may be at either end of the link, so the text names this one too.
-                let mut link = self.catalog.status();
-                link.problem = link.problem.map(|problem| format!("{problem} (reported by replica {})", self.id()));
-                link
+                self.catalog.status()
             } else {
                 self.catalog.status_as_follower()
             }),
@@ -50,11 +47,12 @@ impl Node {
             uptime_ms: self.roster().uptime().as_millis() as u64,
             frontends: self.roster().list(now),
             voters: self.voters(),
-            problems: self.problems(),
+            problems: [self.own_problems(), self.peer_problems()].concat(),
             warnings: self.warnings(),
             disagreement: warnings::of(Topic::Disagreement).into_iter().next(),
             no_space: status.role == Role::Leader && self.lacks_space(),
             sync_ms: self.log.sync_time().as_millis() as u64,
+            timer_lag_ms: self.timer_lag.lock().average().as_millis() as u64,
             isolated: isolation::is_isolated(),
             round_trips_ms: self.round_trips_ms(),
             corrupt_copies: data_dir::copies(&self.data),
@@ -120,29 +118,37 @@ impl Node {
         self.condition.corruption().is_some()
     }
 
-    /// Lists the faults that this replica sees in itself and in the other voters, such as a full disk or a broken link.
-    /// Raft does not use the links between followers until the leader fails, so their faults would otherwise stay
-    /// hidden.
-    fn problems(&self) -> Vec<ReplicaProblem> {
-        let own = self.id();
+    /// Lists the faults that this replica sees in itself, such as a full disk.
+    fn own_problems(&self) -> Vec<ReplicaProblem> {
+        let id = self.id();
         let mut problems = Vec::new();
-        let mut add = |id, problem| problems.push(ReplicaProblem { id, problem });
+        let mut add = |problem, cause| problems.push(ReplicaProblem { id, problem, cause });
         if isolation::is_isolated() {
-            add(own, format!("replica {own} is isolated from the other replicas"));
+            add(format!("replica {id} is isolated from the other replicas"), None);
         }
         if self.is_corrupt() {
-            let obstacle = self.condition.repair_obstacle.get(&()).map(|why| format!(": {why}")).unwrap_or_default();
-            add(own, format!("replica {own} has corrupt data but keeps voting until it is repaired{obstacle}"));
+            let obstacle = self.condition.repair_obstacle.get(&());
+            add(format!("replica {id} has corrupt data but keeps voting until it is repaired"), obstacle);
         }
         if self.condition.is_full() {
-            add(own, format!("replica {own}'s disk is full"));
+            add(format!("replica {id}'s disk is full"), None);
         }
-        if let Some(problem) = self.state.snapshot_problem() {
-            add(own, format!("replica {own} cannot create a snapshot: {problem}"));
+        if let Some(cause) = self.state.snapshot_problem() {
+            add(format!("replica {id} cannot create a snapshot"), Some(cause));
         }
         if self.log.unsynced_for() > STALL_MAX {
-            add(own, format!("replica {own}'s disk is not completing writes"));
+            add(format!("replica {id}'s disk is not completing writes"), None);
         }
+        problems
+    }
+
+    /// Lists the faults between this replica and the other voters. Each text names both, because either may be the
+    /// cause. Raft does not use the links between followers until the leader fails, so their faults would otherwise stay
+    /// hidden.
+    fn peer_problems(&self) -> Vec<ReplicaProblem> {
+        let own = self.id();
+        let mut problems = Vec::new();
+        let mut add = |id, problem: String| problems.push(ReplicaProblem::new(id, problem));
         for (&id, record) in self.comparisons.lock().iter() {
             let replica = id.replica;
             let peer = self.peers.get(id);
@@ -170,10 +176,8 @@ impl Node {
                 );
                 add(other, problem);
             }
-            if let Some(problem) = self.why_stalled(&report, voter) {
-                add(voter.replica, problem);
-            }
         }
+        problems.extend(report.membership_config.voter_ids().filter_map(|voter| self.why_stalled(&report, voter)));
         problems
     }
 }

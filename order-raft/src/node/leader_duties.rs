@@ -48,15 +48,15 @@ pub(super) async fn run(node: Arc<Node>, shutdown: CancellationToken) {
 /// followers, and transfers leadership if another replica should lead. Any other replica reports a missing leader.
 async fn run_ticks(node: &Node) -> ! {
     let mut ticks = ticks(TICK_EVERY);
-    // Skip the first tick, which fires immediately and so says nothing about timer lag.
-    ticks.tick().await;
     let mut preference = Preference::default();
     let mut placement = Placement::default();
     let mut leaderless_ticks = 0;
     let mut had_quorum = true;
     for tick in 1_u64.. {
-        // Wait for the next tick and record the timer lag. A busy process overestimates round trips.
-        placement.note_lateness(ticks.tick().await.elapsed());
+        // A tick may have become due while this loop waited for a transfer. That time is not timer lag.
+        let idle_since = tokio::time::Instant::now();
+        let due = ticks.tick().await.max(idle_since);
+        node.timer_lag.lock().note(due.elapsed());
         let report = node.raft.metrics().borrow_watched().clone();
         purge_log(node, &report).await;
         if tick.is_multiple_of(TICKS_PER_LOG_SIZE_CHECK) {
@@ -153,7 +153,8 @@ async fn transfer_to_closer(node: &Node, report: &RaftMetrics, placement: &mut P
     // If a round trip is unknown, return without restarting the wait for a transfer. On a congested link, replies come
     // in bursts, and a gap between them does not mean that the follower has become a worse choice.
     let Some((own, (theirs, to))) = own.zip(best) else { return };
-    if placement.should_move(own, theirs, Instant::now()) {
+    let timer_lag = *node.timer_lag.lock();
+    if placement.should_move(own, theirs, timer_lag, Instant::now()) {
         let why = format!("it reaches a quorum in {} ms, the leader in {} ms", theirs.as_millis(), own.as_millis());
         if own > Duration::from_millis(node.config.raft.quorum_ack_age_max_ms()) {
             // This leader is so far from a quorum that trades barely progress. So skip the checks of a planned

@@ -10,7 +10,7 @@ use std::{
 
 use bazaar_protocol::{
     ApiError, ErrorKind, ReplicaId,
-    api::{MemberChange, MemberView, Members},
+    api::{MemberChange, MemberView, Members, ReplicaProblem},
     internal::{JoinReply, JoinRequest, RejoinReply, RejoinRequest},
     status::events::EventDetails,
 };
@@ -97,16 +97,16 @@ impl Node {
     /// Describes the problem if a member has been missing a log entry for longer than [`STALL_MAX`], or does not
     /// respond to heartbeats. Only the leader knows this, so other replicas return `None`. The text names both ends,
     /// because the leader cannot tell which one is at fault.
-    pub(super) fn why_stalled(&self, report: &RaftMetrics, member: RaftId) -> Option<String> {
+    pub(super) fn why_stalled(&self, report: &RaftMetrics, member: RaftId) -> Option<ReplicaProblem> {
+        let own = self.id();
+        let id = member.replica;
         let matched = report.replication.as_ref()?.get(&member)?.map(|id| id.index);
         let followers = self.followers.lock();
         if followers.lag_duration(matched, Instant::now()) > STALL_MAX {
-            let refusal = self.peers.refusal(member);
-            refusal.or_else(|| {
-                Some(format!("replica {} has not stored the entries from replica {}", member.replica, self.id()))
-            })
+            let problem = format!("replica {id} has not stored the entries from replica {own}");
+            Some(ReplicaProblem { id, problem, cause: self.peers.refusal(member) })
         } else if followers.is_silent(member) && !self.responded_recently(report, member) {
-            Some(format!("replica {} is not getting timely responses from replica {}", self.id(), member.replica))
+            Some(ReplicaProblem::new(id, format!("replica {own} is not getting timely responses from replica {id}")))
         } else {
             None
         }
@@ -128,7 +128,7 @@ impl Node {
         if is_full {
             return Some(format!("replica {}'s disk is full", member.replica));
         }
-        self.why_stalled(report, member)
+        self.why_stalled(report, member).map(|problem| problem.to_string())
     }
 
     /// Why a new entry of this leader would not be committed now; `None` if it would. A quorum that acknowledges
@@ -139,7 +139,7 @@ impl Node {
         let mut reasons = Vec::new();
         for voter in report.membership_config.voter_ids() {
             match self.why_stalled(&report, voter) {
-                Some(reason) => reasons.push(reason),
+                Some(reason) => reasons.push(reason.to_string()),
                 None => working.extend([voter]),
             }
         }

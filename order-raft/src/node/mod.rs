@@ -109,7 +109,7 @@ use crate::{
         gate::{Gate, LeadershipLost},
         holder::CatalogHolder,
     },
-    leadership::{followers::Followers, frontends::Frontends, roster::Roster},
+    leadership::{followers::Followers, frontends::Frontends, preference::TimerLag, roster::Roster},
     membership::{
         claims::{Claimant, ClusterClaims, OwnCluster},
         quorum_value,
@@ -166,6 +166,7 @@ pub struct Node {
     clock: Arc<ClusterClock>,
     caller: Caller,
     transfer: TransferState,
+    timer_lag: Mutex<TimerLag>,
     /// The leader's view of its followers; empty on other replicas.
     followers: Mutex<Followers>,
     /// The last log index when this replica last returned or lost its quorum.

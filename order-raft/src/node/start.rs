@@ -121,6 +121,7 @@ pub(crate) async fn start(
         clock: Arc::default(),
         caller: tls.caller(),
         transfer: TransferState::default(),
+        timer_lag: Mutex::default(),
         followers: Mutex::default(),
         absent_after: watch::Sender::default(),
         found_in_term: 0.into(),

@@ -207,8 +207,7 @@ impl Corrupt<'_> {
         metrics::CORRUPT_COPIES.gauge().set(copies(self.data) as f64);
         let problem = format!("replica {} {summary}", self.id);
         tracing::error!("{problem}: {fault}");
-        let health =
-            Health { problems: vec![ReplicaProblem { id: self.id, problem }], ..joining::empty_health(self.id) };
+        let health = Health { problems: vec![ReplicaProblem::new(self.id, problem)], ..joining::empty_health(self.id) };
         let (explanation, newest) = watch::channel(fault.to_string());
         let routes = Router::new()
             .route("/health", get(async move || JsonResponse(Data { data: health.clone() })))

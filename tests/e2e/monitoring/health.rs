@@ -113,7 +113,7 @@ async fn the_status_finds_frontends_and_misses_only_those_that_did_not_shut_down
     let mut cluster = Cluster::start_with_frontends(2, "").await?;
     let second = Name::Frontend(2);
     let address = cluster.url_of(second).replace("http://", "");
-    cluster.wait_status("from frontend-2").await?;
+    cluster.wait_status("frontend-2").await?;
     cluster.stop(second).await?;
     ensure!(!cluster.wait_status("Healthy").await?.contains(&address));
     cluster.restart(second).await?;

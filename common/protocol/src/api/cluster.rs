@@ -1,6 +1,6 @@
 //! The JSON bodies that describe replicas, members and the leader.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, fmt};
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -85,6 +85,9 @@ pub struct Health {
     /// The replica's fsync latency, in whole milliseconds.
     #[serde(default)]
     pub sync_ms: u64,
+    /// How late the replica's timers have recently fired, in whole milliseconds. It grows if the process lacks CPU time.
+    #[serde(default)]
+    pub timer_lag_ms: u64,
     /// The number of directories left by earlier repairs, which an operator should inspect and delete.
     pub corrupt_copies: usize,
     /// The measured round trip to each other replica, by its id, in milliseconds.
@@ -124,6 +127,7 @@ impl Health {
             no_space: false,
             isolated: false,
             sync_ms: 0,
+            timer_lag_ms: 0,
             corrupt_copies: 0,
             round_trips_ms: BTreeMap::new(),
             uptime_ms: 0,
@@ -153,8 +157,26 @@ pub struct ReplicaProblem {
     /// The id of that replica.
     #[schema(value_type = u64, minimum = 1)]
     pub id: ReplicaId,
-    /// A human-readable description of the problem.
+    /// A human-readable description of the problem. It contains no addresses or paths.
     pub problem: String,
+    /// The underlying error, which may contain addresses and paths.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cause: Option<String>,
+}
+
+impl ReplicaProblem {
+    /// A problem of replica `id`, without an underlying error.
+    pub fn new(id: ReplicaId, problem: impl Into<String>) -> Self {
+        Self { id, problem: problem.into(), cause: None }
+    }
+}
+
+/// Formats the problem with its cause.
+impl fmt::Display for ReplicaProblem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.problem)?;
+        self.cause.iter().try_for_each(|cause| write!(f, ": {cause}"))
+    }
 }
 
 /// The service address of a replica.

@@ -3,11 +3,11 @@
 
 use std::collections::BTreeSet;
 
-use super::health::{FrontendReport, ReplicaReport, healths, newest_leader, unreliable};
+use super::health::{FrontendReport, Process, ReplicaReport, healths, newest_leader, unreliable};
 use crate::api::{
     Health,
     frontends::{FrontendLink, LinkState},
-    leases::FrontendStatus,
+    leases::{FrontendStatus, HolderStatus},
 };
 
 /// A frontend connects to a replica within this many milliseconds after both have started.
@@ -40,22 +40,35 @@ pub fn find(reports: &[ReplicaReport], at_catalog: Option<&[FrontendStatus]>) ->
         catalog_knows_all &= link.is_some();
         frontend.catalog_round_trip_ms = link.and_then(|link| link.round_trip_ms());
         let problem = match link {
-            Some(link) => link.problem.clone(),
+            Some(link) => catalog_link_problem(link),
             None if only_at_catalog.is_empty() => Some("not connected to the catalog".into()),
             None => None,
         };
-        frontend.problem = frontend.problem.take().or(problem);
+        if frontend.problem.is_none() && problem.is_some() {
+            frontend.problem = problem;
+            frontend.other_ends.insert(Process::Catalog);
+        }
     }
     // A frontend that only the catalog knows reaches no replica, unless the leader has only just started.
     let is_unheard = catalog_knows_all && leader.is_some_and(|leader| is_overdue(leader.uptime_ms));
     for entry in only_at_catalog {
-        let problem = entry.link.problem.clone().or(is_unheard.then(|| "cannot reach any replica".into()));
-        if problem.is_some() {
-            found.push(FrontendReport::new(&entry.public, problem));
+        if let problem @ Some(_) = catalog_link_problem(&entry.link) {
+            found.push(FrontendReport {
+                other_ends: [Process::Catalog].into(),
+                ..FrontendReport::new(&entry.public, problem)
+            });
+        } else if is_unheard {
+            found.push(FrontendReport::new(&entry.public, Some("cannot reach any replica".into())));
         }
     }
     found.sort_by(|a, b| a.address.cmp(&b.address));
     found
+}
+
+/// Describes what the catalog has found wrong with its `link` to a frontend, if anything.
+fn catalog_link_problem(link: &HolderStatus) -> Option<String> {
+    let problem = link.problem.as_ref()?;
+    Some(if link.is_slow { format!("its link with the catalog is slow: {problem}") } else { problem.clone() })
 }
 
 /// Whether `time_ms` is longer than a frontend needs to connect to a replica.
@@ -83,6 +96,7 @@ fn seen_by(observers: &[&Health], leader: Option<&Health>, address: &str) -> Opt
             Some(link) if matches!(link.state, LinkState::Up | LinkState::Unstable) => {
                 report.round_trips_ms.extend(link.round_trip_ms.map(|ms| (id, ms)));
                 if link.state == LinkState::Unstable {
+                    report.other_ends.insert(Process::Replica(id));
                     problems.push(format!("keeps losing contact with replica {id}"));
                 }
             }
@@ -90,6 +104,7 @@ fn seen_by(observers: &[&Health], leader: Option<&Health>, address: &str) -> Opt
             None if !is_overdue(known_ms.min(health.uptime_ms)) => {}
             Some(_) | None => {
                 report.unreachable.insert(id);
+                report.other_ends.insert(Process::Replica(id));
                 problems.push(format!("cannot reach replica {id}"));
             }
         }
@@ -103,7 +118,7 @@ fn seen_by(observers: &[&Health], leader: Option<&Health>, address: &str) -> Opt
 mod tests {
     use super::{LinkState::*, *};
     use crate::{
-        api::{Role, ServiceAddress, leases::HolderStatus},
+        api::{Role, ServiceAddress},
         status::health::assess,
     };
 
@@ -155,12 +170,13 @@ mod tests {
             "; replica 1 is 100 ms from replica 3, replica 2 is 100 ms from replica 3"
         );
         assert_eq!(
-            remarks(|health| health.catalog = Some(HolderStatus { round_trip_micros: Some(300_000), problem: None })),
+            remarks(|health| health.catalog =
+                Some(HolderStatus { round_trip_micros: Some(300_000), ..HolderStatus::default() })),
             "; the catalog is 300 ms from replica 3"
         );
         let cut_off = |health: &mut Health| {
             let problem = (health.id == 1).then(String::new);
-            health.catalog = Some(HolderStatus { round_trip_micros: None, problem });
+            health.catalog = Some(HolderStatus { problem, ..HolderStatus::default() });
         };
         assert_eq!(remarks(cut_off), "; the catalog keeps losing contact with replica 1");
     }
@@ -178,7 +194,7 @@ mod tests {
         let problems = |listed: &[(&str, Option<&str>)]| {
             let entries = listed.iter().map(|(public, problem)| FrontendStatus {
                 public: (*public).into(),
-                link: HolderStatus { round_trip_micros: None, problem: problem.map(Into::into) },
+                link: HolderStatus { problem: problem.map(Into::into), ..HolderStatus::default() },
             });
             let found = find(&reports([Some(Up); 3], |_| {}), Some(&entries.collect::<Vec<_>>()));
             found.into_iter().map(|frontend| frontend.problem.unwrap_or_default()).collect::<Vec<_>>()

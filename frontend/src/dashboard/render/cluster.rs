@@ -1,6 +1,9 @@
 //! The banner with the cluster's state, and the live picture of its processes.
 
-use bazaar_protocol::{api::Role, status::health::ClusterState};
+use bazaar_protocol::{
+    api::Role,
+    status::health::{CatalogProblem, ClusterState},
+};
 use maud::{Markup, html};
 
 use super::{
@@ -36,17 +39,15 @@ pub(super) fn state(view: &View) -> Markup {
 
 /// Renders the picture of the processes as they are now.
 pub(super) fn diagram(view: &View, verbs: Verbs<'_>) -> Markup {
-    let readiness = |problem: &Option<String>| match problem {
-        None => Node::new(Look::Up, "ready"),
-        Some(_) => Node::new(Look::Waiting, "not ready"),
-    };
-    let catalog = match &view.catalog_absence {
-        Some(absence) => Node::new(Look::Down, absence.state()),
-        None => readiness(&view.catalog_problem),
+    let readiness =
+        |is_ready| if is_ready { Node::new(Look::Up, "ready") } else { Node::new(Look::Waiting, "not ready") };
+    let catalog = match &view.catalog_problem {
+        Some(CatalogProblem::Absent(absence)) => Node::new(Look::Down, absence.state()),
+        problem => readiness(problem.is_none()),
     };
     let is_reachable = |id: &_| view.replicas.iter().any(|replica| replica.id == *id && replica.is_reachable());
     let picture = Picture {
-        frontend: readiness(&view.frontend_problem),
+        frontend: readiness(view.knows_leader),
         catalog: Node { verbs: verbs("catalog").to_vec(), ..catalog },
         replicas: view.replicas.iter().map(|replica| (replica.id, replica_node(replica, verbs))).collect(),
         route: view.route.filter(is_reachable),
@@ -132,12 +133,12 @@ mod tests {
 
     #[test]
     fn only_a_process_that_refuses_connections_is_called_down() {
-        let problem = || Some("no leader".to_owned());
-        let mut view = View { catalog_problem: problem(), frontend_problem: problem(), ..fixtures::view() };
+        let catalog_problem = Some(CatalogProblem::NotReady("no leader".into()));
+        let mut view = View { catalog_problem, knows_leader: false, ..fixtures::view() };
         let html = diagram(&view, &|_| &[]).into_string();
         assert!(html.matches("node waiting").count() == 2 && !html.contains("node down"), "{html}");
         for (absence, state) in [(Absence::Paused, "paused"), (Absence::Silent("timeout".into()), "silent")] {
-            view.catalog_absence = Some(absence.clone());
+            view.catalog_problem = Some(CatalogProblem::Absent(absence.clone()));
             fixtures::stop(&mut view.replicas[0], absence);
             let html = diagram(&view, &|_| &[]).into_string();
             assert_eq!(html.matches(&format!(">{state}</tspan>")).count(), 2, "{html}");

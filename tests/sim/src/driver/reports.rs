@@ -2,21 +2,22 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
+use bazaar_protocol::status::health::{FindingView, Process};
 use tokio::time::sleep;
 
 use super::{
     cluster::{Cluster, FRONTENDS, Node, bazaar},
     dice::Dice,
     faults::HEALTHY_SYNC,
-    rules::{calms_down, frontends_become_ready, readiness, status},
+    rules::{calms_down, first_json, frontends_become_ready, readiness},
 };
 use crate::kernel::call::{Call, Host, Impairment, Setting, Signal};
 
 const SAMPLES: usize = 5;
 const SAMPLE_PAUSE: Duration = Duration::from_secs(1);
 
-/// With one faulty host, a status that blames any process also names the faulty one.
+/// With one faulty host, a status that suspects any process also suspects the faulty one.
 pub(super) async fn names_the_faulty_process(cluster: &Cluster<'_>, dice: &Dice) -> Result<()> {
     let (leader, _) = calms_down(cluster).await?;
     let nodes = cluster.nodes();
@@ -36,23 +37,24 @@ pub(super) async fn names_the_faulty_process(cluster: &Cluster<'_>, dice: &Dice)
     begin.send().await?;
     for _ in 0..SAMPLES {
         sleep(SAMPLE_PAUSE).await;
-        let (_, summary) = status(cluster).await?;
+        let (_, output) = bazaar(cluster.context, "status --output json").await?;
+        let mut report = first_json(&output).with_context(|| format!("no status in: {output}"))?;
+        let findings: Vec<FindingView> = serde_json::from_value(report["findings"].take())?;
+        let summary = &report["summary"];
         cluster.context.tell(format_args!("  {summary}"));
-        // Naming the leader does not count as blame.
-        let findings = summary.split_once("; ").map_or("", |(_, findings)| findings);
-        let is_named = |node: &Node| findings.contains(&name_in_status(*node));
-        let is_fair = is_named(&faulty) || !nodes.iter().any(is_named);
+        let suspects: Vec<&Process> = findings.iter().flat_map(|finding| &finding.suspects).collect();
+        let is_fair = suspects.is_empty() || suspects.contains(&&process_of(faulty));
         ensure!(is_fair, "{faulty} {what}, but the status blames only others: {summary}");
     }
     cluster.context.count("diagnoses of one fault", 1);
     end.send().await.map(drop)
 }
 
-fn name_in_status(node: Node) -> String {
+fn process_of(node: Node) -> Process {
     match node {
-        Node::Replica(id) => format!("replica {id}"),
-        Node::Catalog => "catalog".into(),
-        Node::Frontend(_) => format!("frontend {}", node.host().ip()),
+        Node::Replica(id) => Process::Replica(id.into()),
+        Node::Catalog => Process::Catalog,
+        Node::Frontend(_) => Process::Frontend(node.url().replace("https://", "")),
     }
 }
 

@@ -42,7 +42,7 @@ pub(super) async fn status(cluster: &Cluster<'_>) -> Result<(bool, String)> {
 }
 
 /// A command's result, possibly followed by an error.
-fn first_json(output: &str) -> Option<Value> {
+pub(super) fn first_json(output: &str) -> Option<Value> {
     serde_json::Deserializer::from_str(&output[output.find('{')?..]).into_iter().next()?.ok()
 }
 

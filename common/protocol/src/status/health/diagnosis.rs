@@ -1,9 +1,12 @@
 //! Decides from process reports whether the cluster accepts trades, and what is wrong with it.
 
-use std::collections::BTreeMap;
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+};
 
 use super::{
-    Absence, FrontendReport, ReplicaReport,
+    Absence, CatalogProblem, FrontendReport, ReplicaReport,
     findings::{Diagnosis, Finding, Process, Verdict},
     is_removed, is_voter, leader_among, main_cluster, voters_according_to,
 };
@@ -20,12 +23,15 @@ pub(super) const LAG_ENTRIES_MAX: u64 = 500;
 const FAR_MARGIN_MS: f64 = 30.0;
 /// A disk whose fsync takes at least this many milliseconds is reported as slow. Even a spinning disk needs far less.
 const SLOW_SYNC_MS: u64 = 100;
+/// A replica whose timers fire this many milliseconds late on average is reported. A trade waits for the leader's thread
+/// several times, so it then takes 100 ms or more.
+const STARVED_LAG_MS: u64 = 50;
 
 /// Finds the first obstacle to trading and collects the findings that explain it. Takes the same arguments as
 /// [`super::assess`].
 pub(super) fn diagnose<'a>(
     reports: &'a [ReplicaReport],
-    catalog: Option<&'a str>,
+    catalog: Option<&'a CatalogProblem>,
     frontends: &'a [FrontendReport],
 ) -> Diagnosis<'a> {
     if reports.is_empty() {
@@ -149,7 +155,7 @@ impl<'a> Replicas<'a> {
                 own.or(Some(Finding::NotVoting(health)))
             });
         }
-        findings.extend(self.slow_disks());
+        findings.extend(self.slow_replicas());
         let reachable = self.voters.len();
         let verdict = match leader {
             _ if reachable < self.quorum() => {
@@ -174,7 +180,7 @@ impl<'a> Replicas<'a> {
     fn with_ready_leader(
         &self,
         leader: &'a Health,
-        catalog: Option<&'a str>,
+        catalog: Option<&'a CatalogProblem>,
         frontends: &'a [FrontendReport],
     ) -> Diagnosis<'a> {
         let mut findings = self.absent.clone();
@@ -194,36 +200,90 @@ impl<'a> Replicas<'a> {
         }
         let working = self.voters.iter().filter(|health| !unreliable.contains_key(&health.id)).count();
         findings.extend(unreliable.into_values());
-        // Prefer the leader's report of a problem with the catalog, because the catalog itself may know only that it
-        // has no lease. But if the catalog reports a problem and is not connected to the leader, use the catalog's
-        // report.
-        let link = leader.catalog.as_ref().filter(|link| catalog.is_none() || link.round_trip_micros.is_some());
-        findings.extend(link.and_then(|link| link.problem.as_deref()).or(catalog).map(Finding::Catalog));
-        for FrontendReport { address, problem, .. } in frontends {
-            findings.extend(problem.as_ref().map(|problem| Finding::Frontend { address, problem }));
+        findings.extend(catalog_finding(leader, catalog));
+        for frontend in frontends {
+            findings.extend(frontend.problem.as_ref().map(|problem| Finding::Frontend { frontend, problem }));
         }
-        findings.extend(self.voters.iter().find_map(|health| health.disagreement.as_deref()).map(Finding::Reported));
+        findings
+            .extend(self.voters.iter().find_map(|health| health.disagreement.as_deref()).map(Finding::Disagreement));
         if trading.is_empty() {
             return Diagnosis { verdict: Verdict::NoFrontend { leader }, findings };
         }
         if findings.is_empty() {
             // The catalog's links to followers matter only after a failover, so mention them only if all else is well.
-            let is_cut_off = |health: &Health| health.catalog.as_ref().is_some_and(|link| link.problem.is_some());
-            let cut_off = self.voters.iter().filter(|health| is_cut_off(health));
+            let cut_off = self.voters.iter().filter(|health| misses_catalog(health));
             findings.extend(cut_off.map(|health| Finding::CatalogLink(health.id)));
         }
-        findings.extend(self.slow_disks());
+        findings.extend(self.slow_replicas());
         findings.extend(long_round_trips(&self.voters, leader, frontends));
         let leads_for = self.reports.iter().find(|report| report.id == leader.id).and_then(|report| report.leads_for);
         let spare = working.saturating_sub(self.quorum());
-        Diagnosis { verdict: Verdict::Trading { leader, leads_for, spare }, findings }
+        let better_leader = better_leader(&self.voters, leader, &findings);
+        Diagnosis { verdict: Verdict::Trading { leader, leads_for, spare, better_leader }, findings }
     }
 
-    /// Returns a finding for each voter whose fsync takes at least `SLOW_SYNC_MS`.
-    fn slow_disks(&self) -> impl Iterator<Item = Finding<'a>> {
+    /// Returns a finding for each voter with a slow disk, and for each one with late timers.
+    fn slow_replicas(&self) -> impl Iterator<Item = Finding<'a>> {
         let slow = self.voters.iter().filter(|health| health.sync_ms >= SLOW_SYNC_MS);
+        let starved = self.voters.iter().copied().filter(|health| health.timer_lag_ms >= STARVED_LAG_MS);
         slow.map(|health| Finding::SlowDisk { id: health.id, sync_ms: health.sync_ms })
+            .chain(starved.map(Finding::Starved))
     }
+}
+
+/// Combines what the catalog says about itself with what the `leader` says about their link. Only a catalog that does
+/// not respond is blamed alone: one that is not ready is waiting for something from the leader.
+fn catalog_finding<'a>(leader: &'a Health, catalog: Option<&'a CatalogProblem>) -> Option<Finding<'a>> {
+    let own_reason = match catalog {
+        Some(CatalogProblem::Absent(why)) => return Some(Finding::CatalogAbsent(why)),
+        Some(CatalogProblem::NotReady(reason)) => Some(reason.as_str()),
+        None => None,
+    };
+    // A connected catalog knows only that it has no lease, and the leader knows why. Without a connection, only the
+    // catalog knows why.
+    let link = leader.catalog.as_ref().filter(|link| own_reason.is_none() || link.round_trip_micros.is_some());
+    let reason = link.and_then(|link| link.problem.as_deref()).or(own_reason)?;
+    Some(if link.is_some_and(|link| link.is_slow) {
+        Finding::CatalogSlow { leader: leader.id, effect: reason }
+    } else {
+        Finding::CatalogOutOfSync { leader: leader.id, reason }
+    })
+}
+
+/// Whether a replica reports a problem with its link to the catalog.
+fn misses_catalog(replica: &Health) -> bool {
+    replica.catalog.as_ref().is_some_and(|link| link.problem.is_some())
+}
+
+/// Chooses a follower that should take over, if the `findings` point at the leader's host.
+fn better_leader(voters: &[&Health], leader: &Health, findings: &[Finding<'_>]) -> Option<ReplicaId> {
+    let own = Process::Replica(leader.id);
+    let (with_leader, elsewhere): (Vec<_>, Vec<_>) = findings.iter().partition(|it| it.suspects().contains(&own));
+    // A process that also has trouble without the leader is the likelier cause of a faulty link between the two.
+    let troubled: BTreeSet<Process> = elsewhere.into_iter().flat_map(Finding::suspects).collect();
+    let mut other_ends = BTreeSet::new();
+    let mut delays_trades = false;
+    for finding in with_leader.into_iter().filter(|finding| finding.degrades()) {
+        let mut others = finding.suspects();
+        others.remove(&own);
+        if others.len() <= 1 && others.is_disjoint(&troubled) {
+            delays_trades |= matches!(finding, Finding::Starved(_) | Finding::CatalogSlow { .. });
+            other_ends.append(&mut others);
+        }
+    }
+    // One faulty link to a follower or a frontend does not say which end is the cause, and the other links carry trades.
+    if !delays_trades && other_ends.len() < 2 {
+        return None;
+    }
+    // If the leader has lost the catalog too, a follower without it is no better.
+    let is_sound = |voter: &&&Health| {
+        voter.role == Role::Follower
+            && voter.ready
+            && !troubled.contains(&Process::Replica(voter.id))
+            && !(other_ends.contains(&Process::Catalog) && misses_catalog(voter))
+    };
+    let candidates = voters.iter().filter(is_sound).map(|voter| voter.id);
+    candidates.min_by_key(|id| (other_ends.contains(&Process::Replica(*id)), Reverse(*id)))
 }
 
 /// Returns the health of a replica, or the reason the replica is of no use to the cluster `main`.
@@ -266,9 +326,9 @@ fn long_round_trips<'a>(voters: &[&Health], leader: &Health, frontends: &'a [Fro
         compare(Process::Catalog, Process::Replica(id), ms, longest);
     }
     for frontend in frontends {
-        let from = Process::Frontend(&frontend.address);
+        let from = Process::Frontend(frontend.address.clone());
         if let Some((&id, &ms)) = frontend.round_trips_ms.iter().max_by(|a, b| a.1.total_cmp(b.1)) {
-            compare(from, Process::Replica(id), ms, longest);
+            compare(from.clone(), Process::Replica(id), ms, longest);
         }
         if let Some(ms) = frontend.catalog_round_trip_ms {
             compare(from, Process::Catalog, ms, longest);
@@ -308,7 +368,11 @@ pub(in crate::status) fn unreliable<'a>(
 
 /// Returns the first problem that `observer` reports about the replica `id`, which may be the observer itself.
 fn reported(observer: &Health, id: ReplicaId) -> Option<Finding<'_>> {
-    observer.problems.iter().find(|found| found.id == id).map(|found| Finding::Reported(&found.problem))
+    observer
+        .problems
+        .iter()
+        .find(|found| found.id == id)
+        .map(|problem| Finding::Reported { observer: observer.id, problem })
 }
 
 /// Returns why a replica is not keeping up with the leader. Returns `None` if it is, or if it is the leader.

@@ -1,9 +1,14 @@
 //! The result of a diagnosis, as data.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
-use super::{Absence, Blocker, ClusterState};
-use crate::{ReplicaId, api::Health};
+use serde::{Deserialize, Serialize};
+
+use super::{Absence, Blocker, ClusterState, FrontendReport};
+use crate::{
+    ReplicaId,
+    api::{Health, ReplicaProblem, Role},
+};
 
 /// The content of a cluster's one-line summary. Its strings are borrowed from the process reports.
 pub(super) struct Diagnosis<'a> {
@@ -38,18 +43,20 @@ pub(super) enum Verdict<'a> {
     /// The leader is ready, but no frontend accepts trades.
     NoFrontend { leader: &'a Health },
     /// The cluster accepts trades, and would still do so after losing `spare` more replicas.
-    Trading { leader: &'a Health, leads_for: Option<Duration>, spare: usize },
+    Trading { leader: &'a Health, leads_for: Option<Duration>, spare: usize, better_leader: Option<ReplicaId> },
 }
 
-/// One fact about a process that the operator should know.
-#[derive(Clone, Copy)]
+/// One fact about a process or a link that the operator should know.
+#[derive(Clone)]
 pub(in crate::status) enum Finding<'a> {
     /// The replica did not report its health.
     Absent { id: ReplicaId, why: &'a Absence },
     /// The replica has the data of the cluster `own`, while most replicas belong to `main`.
     OtherCluster { id: ReplicaId, own: &'a str, main: &'a str },
     /// A problem that a replica has observed in itself or in another replica, in the observer's words.
-    Reported(&'a str),
+    Reported { observer: ReplicaId, problem: &'a ReplicaProblem },
+    /// Two machines have different tokens, CA certificates or settings.
+    Disagreement(&'a str),
     /// The replica responds but is not a voter.
     NotVoting(&'a Health),
     /// The replica is not a follower of the newest leader.
@@ -62,31 +69,68 @@ pub(in crate::status) enum Finding<'a> {
     NoFrontendReaches(ReplicaId),
     /// There is no leader, but a replica can win the election.
     Election,
-    /// The catalog is not ready, for this reason.
-    Catalog(&'a str),
-    /// The frontend at this address, or one of its links, has a problem.
-    Frontend { address: &'a str, problem: &'a str },
+    /// The catalog did not respond.
+    CatalogAbsent(&'a Absence),
+    /// The catalog responds, but cannot serve this leader's stocks.
+    CatalogOutOfSync { leader: ReplicaId, reason: &'a str },
+    /// Messages between the catalog and the leader arrive late, with this effect.
+    CatalogSlow { leader: ReplicaId, effect: &'a str },
+    /// The frontend, or one of its links, has a problem.
+    Frontend { frontend: &'a FrontendReport, problem: &'a str },
     /// The link between the catalog and this replica has a problem. Trades need the link only when the replica leads.
     CatalogLink(ReplicaId),
     /// The replica's disk is slow. That delays trades and elections, but both still succeed.
     SlowDisk { id: ReplicaId, sync_ms: u64 },
+    /// The replica's thread is overloaded, gets too little CPU time, or blocks on its disk.
+    Starved(&'a Health),
     /// The round trip between two processes is unusually long. The distance may be intended.
-    Far { from: Process<'a>, to: Process<'a>, round_trip_ms: f64 },
+    Far { from: Process, to: Process, round_trip_ms: f64 },
 }
 
-/// One end of a link.
-#[derive(Clone, Copy)]
-pub(in crate::status) enum Process<'a> {
+/// A process of the cluster.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Process {
     Replica(ReplicaId),
     Catalog,
     /// The frontend at this address.
-    Frontend(&'a str),
+    Frontend(String),
 }
 
 impl Finding<'_> {
     /// Whether a cluster with this finding is degraded. The other findings are informational.
     pub(super) fn degrades(&self) -> bool {
-        !matches!(self, Self::CatalogLink(_) | Self::SlowDisk { .. } | Self::Far { .. })
+        match self {
+            Self::CatalogLink(_) | Self::SlowDisk { .. } | Self::Far { .. } => false,
+            // Every trade waits for the leader, but only for the fastest followers.
+            Self::Starved(replica) => replica.role == Role::Leader,
+            _ => true,
+        }
+    }
+
+    /// The processes that may be the cause.
+    pub(super) fn suspects(&self) -> BTreeSet<Process> {
+        use Process::{Catalog, Frontend, Replica};
+        match *self {
+            Self::Election | Self::Disagreement(_) => [].into(),
+            Self::Absent { id, .. }
+            | Self::OtherCluster { id, .. }
+            | Self::CatchingUp { id, .. }
+            | Self::NoFrontendReaches(id)
+            | Self::SlowDisk { id, .. } => [Replica(id)].into(),
+            Self::NotVoting(replica) | Self::Starved(replica) => [Replica(replica.id)].into(),
+            Self::CatalogAbsent(_) => [Catalog].into(),
+            Self::Reported { observer, problem } => [Replica(observer), Replica(problem.id)].into(),
+            Self::NotFollowing { replica, leader } => [Replica(replica.id), Replica(leader)].into(),
+            Self::NotKeepingUp { id, leader } => [Replica(id), Replica(leader)].into(),
+            Self::CatalogOutOfSync { leader: id, .. }
+            | Self::CatalogSlow { leader: id, .. }
+            | Self::CatalogLink(id) => [Catalog, Replica(id)].into(),
+            Self::Frontend { frontend, .. } => {
+                frontend.other_ends.iter().cloned().chain([Frontend(frontend.address.clone())]).collect()
+            }
+            Self::Far { ref from, ref to, .. } => [from.clone(), to.clone()].into(),
+        }
     }
 }
 

@@ -8,7 +8,7 @@
 //! # How the parts work together
 //!
 //! `diagnosis.rs` weighs the reports. Its result consists of the types in `findings.rs`: one verdict, and a list of
-//! findings about individual processes. `wording.rs` turns that result into a sentence.
+//! findings about processes and links. `wording.rs` turns that result into a sentence.
 //!
 //! The verdict is the first obstacle in this order: the cluster's data is lost, no cluster was created, too few
 //! voters respond, no leader is ready, the disks are full, no frontend accepts trades.
@@ -20,6 +20,8 @@
 //! - The replica with the newest log says who the voters are. Removed replicas and replicas with the data of another
 //!   cluster never count for the quorum.
 //! - Slow disks and long round trips are mentioned, but do not make the cluster degraded.
+//! - A process that sees late messages cannot tell which end is slow. So a finding about a link has both ends as its
+//!   *suspects*, and names both.
 //!
 //! # Example
 //!
@@ -44,8 +46,11 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 pub(super) use self::diagnosis::unreliable;
-use self::findings::Verdict;
-pub use self::{diagnosis::can_restart, wording::counted};
+pub use self::{diagnosis::can_restart, findings::Process, wording::counted};
+use self::{
+    findings::{Diagnosis, Finding, Verdict},
+    wording::Audience,
+};
 use crate::{
     ReplicaId,
     api::{Health, Role},
@@ -106,6 +111,15 @@ impl Absence {
     }
 }
 
+/// Why the catalog is not ready.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum CatalogProblem {
+    /// The catalog did not respond.
+    Absent(Absence),
+    /// The catalog responded with this reason, for example that it has no lease.
+    NotReady(String),
+}
+
 /// What is known about a frontend.
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
 pub struct FrontendReport {
@@ -121,6 +135,9 @@ pub struct FrontendReport {
     /// The working replicas that the frontend does not reach.
     #[serde(skip)]
     pub unreachable: BTreeSet<ReplicaId>,
+    /// The processes at the other end of the links that `problem` is about.
+    #[serde(skip)]
+    pub other_ends: BTreeSet<Process>,
 }
 
 impl FrontendReport {
@@ -149,12 +166,24 @@ pub enum Blocker {
     Frontend,
 }
 
+/// One fact that the operator should know.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FindingView {
+    /// The fact in words, as it appears in the summary.
+    pub what: String,
+    /// The processes that may be the cause: a single one, both ends of a link, or none.
+    pub suspects: BTreeSet<Process>,
+}
+
 /// The result of [`assess`].
 #[derive(Debug, Clone, PartialEq)]
 pub struct ClusterHealth {
     pub state: ClusterState,
     /// The state with its reasons, in one line.
     pub summary: String,
+    pub findings: Vec<FindingView>,
+    /// A follower that should take over, because the findings point at the leader's host.
+    pub better_leader: Option<ReplicaId>,
     /// Why the cluster accepts no trades. `None` unless the state is [`ClusterState::Unavailable`].
     pub blocker: Option<Blocker>,
     /// The leader's last log index. `None` unless the leader responded and the cluster accepts trades.
@@ -164,14 +193,38 @@ pub struct ClusterHealth {
 /// Decides whether the cluster accepts trades, and identifies the first obstacle if it does not.
 ///
 /// `catalog` is the reason why the catalog is not ready, or `None` if it is ready.
-pub fn assess(reports: &[ReplicaReport], catalog: Option<&str>, frontends: &[FrontendReport]) -> ClusterHealth {
-    let diagnosis = diagnosis::diagnose(reports, catalog, frontends);
-    let leader_last = match diagnosis.verdict {
-        Verdict::Trading { leader, .. } => Some(leader.last_log_index.unwrap_or(0)),
-        _ => None,
+pub fn assess(
+    reports: &[ReplicaReport],
+    catalog: Option<&CatalogProblem>,
+    frontends: &[FrontendReport],
+) -> ClusterHealth {
+    describe(&diagnosis::diagnose(reports, catalog, frontends), Audience::Operator)
+}
+
+/// Like [`assess`], for a page that anybody may see. The texts contain no address, and quote no error, which might
+/// contain one. The problems of `frontends` must be fixed phrases, like those of [`super::frontends::find`].
+pub fn assess_for_public(
+    reports: &[ReplicaReport],
+    catalog: Option<&CatalogProblem>,
+    frontends: &[FrontendReport],
+) -> ClusterHealth {
+    describe(&diagnosis::diagnose(reports, catalog, frontends), Audience::Public)
+}
+
+fn describe(diagnosis: &Diagnosis<'_>, audience: Audience) -> ClusterHealth {
+    let (leader_last, better_leader) = match diagnosis.verdict {
+        Verdict::Trading { leader, better_leader, .. } => (Some(leader.last_log_index.unwrap_or(0)), better_leader),
+        _ => (None, None),
     };
-    let summary = wording::summary(&diagnosis);
-    ClusterHealth { state: diagnosis.state(), summary, blocker: diagnosis.blocker(), leader_last }
+    let view = |finding: &Finding<'_>| FindingView { what: audience.finding(finding), suspects: finding.suspects() };
+    ClusterHealth {
+        state: diagnosis.state(),
+        summary: audience.summary(diagnosis),
+        findings: diagnosis.findings.iter().map(view).collect(),
+        better_leader,
+        blocker: diagnosis.blocker(),
+        leader_last,
+    }
 }
 
 /// Returns the voting members according to the replica with the highest commit index. The configuration and removed

@@ -1,6 +1,6 @@
 //! Tests the health assessment with hand-written reports.
 
-use crate::api::{ReplicaProblem, ServiceAddress};
+use crate::api::{ReplicaProblem, ServiceAddress, leases::HolderStatus};
 
 use super::{diagnosis::LAG_ENTRIES_MAX, wording::format_duration, *};
 
@@ -32,6 +32,10 @@ fn down(id: ReplicaId, reason: &str) -> ReplicaReport {
 
 fn follower(id: ReplicaId) -> ReplicaReport {
     replica(id, Role::Follower, Some(3))
+}
+
+fn no_lease() -> CatalogProblem {
+    CatalogProblem::NotReady("no lease".into())
 }
 
 fn leader() -> ReplicaReport {
@@ -140,8 +144,11 @@ fn a_candidate_or_a_catalog_without_a_lease_degrades_the_cluster() {
     let found = assess(&[lost, follower(2), leader()], None, &ready());
     assert!(found.summary.contains("replica 1 does not follow replica 3 (candidate)"), "{}", found.summary);
     assert!(found.summary.contains("cannot lose another replica"), "{}", found.summary);
-    let found = assess(&[follower(1), follower(2), leader()], Some("no lease"), &ready());
-    assert_eq!(found.summary, "Degraded: replica 3 leads term 7; can lose 1 more replica; catalog: no lease");
+    let found = assess(&[follower(1), follower(2), leader()], Some(&no_lease()), &ready());
+    assert_eq!(
+        found.summary,
+        "Degraded: replica 3 leads term 7; can lose 1 more replica; the catalog is not in sync with replica 3: no lease"
+    );
 }
 
 #[test]
@@ -168,9 +175,13 @@ fn one_working_frontend_is_enough_for_trades() {
 fn the_cluster_accepts_trades_without_a_catalog() {
     let all = [follower(1), follower(2), leader()];
     let waits = FrontendReport { accepts_trades: true, ..frontend("a:1", Some("the catalog gives no lease")) };
-    let found = assess(&all, Some("refused"), &[waits]);
+    let found = assess(&all, Some(&CatalogProblem::Absent(Absence::Down("refused".into()))), &[waits]);
     assert_eq!((found.state, found.blocker), (ClusterState::Degraded, None));
-    assert!(found.summary.ends_with("catalog: refused, frontend a:1: the catalog gives no lease"), "{}", found.summary);
+    assert!(
+        found.summary.ends_with("the catalog is down (refused), frontend a:1: the catalog gives no lease"),
+        "{}",
+        found.summary
+    );
 }
 
 #[test]
@@ -192,7 +203,7 @@ fn a_follower_that_is_catching_up_does_not_count_as_a_spare() {
 }
 
 fn blaming(mut report: ReplicaReport, ids: &[ReplicaId]) -> ReplicaReport {
-    let problems = ids.iter().map(|&id| ReplicaProblem { id, problem: format!("{} blames {id}", report.id) });
+    let problems = ids.iter().map(|&id| ReplicaProblem::new(id, format!("{} blames {id}", report.id)));
     report.health.as_mut().unwrap().problems = problems.collect();
     report
 }
@@ -253,8 +264,10 @@ fn the_status_names_what_only_the_leader_knows_about_the_catalog() {
     let mut leader = leader();
     let problem = Some("a second catalog is running".into());
     leader.health.as_mut().unwrap().catalog =
-        Some(crate::api::leases::HolderStatus { round_trip_micros: Some(1), problem });
-    assert!(assess(&[follower(1), follower(2), leader], Some("no lease"), &ready()).summary.contains("second catalog"));
+        Some(HolderStatus { round_trip_micros: Some(1), problem, is_slow: false });
+    assert!(
+        assess(&[follower(1), follower(2), leader], Some(&no_lease()), &ready()).summary.contains("second catalog")
+    );
 }
 
 #[test]
@@ -263,8 +276,7 @@ fn replicas_that_can_elect_nobody_are_not_said_to_hold_an_election() {
     let mut foreign = cut_off.clone();
     for report in &mut cut_off {
         let others = (1..=3).filter(|id| *id != report.id);
-        report.health.as_mut().unwrap().problems =
-            others.map(|id| ReplicaProblem { id, problem: "cut".into() }).collect();
+        report.health.as_mut().unwrap().problems = others.map(|id| ReplicaProblem::new(id, "cut")).collect();
     }
     for report in &mut foreign {
         report.health.as_mut().unwrap().cluster_id = Some(report.id.to_string());
@@ -303,5 +315,89 @@ fn a_replica_can_restart_only_if_the_quorum_does_not_need_it() {
     ] {
         let allowed: Vec<_> = reports.iter().map(|report| report.id).filter(|id| can_restart(&reports, *id)).collect();
         assert_eq!(allowed, expected, "{situation}");
+    }
+}
+
+fn with_late_catalog(mut report: ReplicaReport) -> ReplicaReport {
+    let link = HolderStatus { round_trip_micros: Some(1), problem: Some("late".into()), is_slow: true };
+    report.health.as_mut().unwrap().catalog = Some(link);
+    report
+}
+
+fn starved(mut report: ReplicaReport) -> ReplicaReport {
+    report.health.as_mut().unwrap().timer_lag_ms = 200;
+    report
+}
+
+#[test]
+fn the_catalog_is_blamed_alone_only_if_it_does_not_respond() {
+    use Process::{Catalog, Replica};
+    for (leader, catalog, what, suspects) in [
+        (
+            with_late_catalog(leader()),
+            None,
+            "the catalog's link with replica 3 is slow: late",
+            vec![Replica(3), Catalog],
+        ),
+        (leader(), Some(no_lease()), "the catalog is not in sync with replica 3: no lease", vec![Replica(3), Catalog]),
+        (
+            with_late_catalog(leader()),
+            Some(CatalogProblem::Absent(Absence::Paused)),
+            "the catalog is paused",
+            vec![Catalog],
+        ),
+    ] {
+        let found = assess(&[follower(1), follower(2), leader], catalog.as_ref(), &ready());
+        assert_eq!(found.findings, [FindingView { what: what.into(), suspects: suspects.into_iter().collect() }]);
+    }
+}
+
+#[test]
+fn a_starved_replica_is_named_and_degrades_the_cluster_if_it_leads() {
+    for (reports, state, id) in [
+        ([follower(1), follower(2), starved(leader())], ClusterState::Degraded, 3),
+        ([starved(follower(1)), follower(2), leader()], ClusterState::Healthy, 1),
+    ] {
+        let found = assess(&reports, None, &ready());
+        assert_eq!((found.state, &found.findings[0].suspects), (state, &[Process::Replica(id)].into()));
+    }
+}
+
+#[test]
+fn a_transfer_is_suggested_only_if_it_can_help() {
+    let with = |leader| [follower(1), follower(2), leader];
+    for (situation, reports, expected) in [
+        ("all is well", with(leader()), None),
+        ("the leader is starved", with(starved(leader())), Some(2)),
+        ("so is a follower", [follower(1), starved(follower(2)), starved(leader())], Some(1)),
+        ("all are starved", with(leader()).map(starved), None),
+        ("its link to the catalog is slow", with(with_late_catalog(leader())), Some(2)),
+        ("so is its link to a follower", with(with_late_catalog(blaming(leader(), &[2]))), Some(1)),
+        ("all links to the catalog are slow", with(leader()).map(with_late_catalog), None),
+        ("its link to one follower is faulty", with(blaming(leader(), &[1])), None),
+        ("its links to both are", with(blaming(leader(), &[1, 2])), Some(2)),
+    ] {
+        assert_eq!(assess(&reports, None, &ready()).better_leader, expected, "{situation}");
+    }
+    let late =
+        FrontendReport { accepts_trades: true, other_ends: [Process::Catalog].into(), ..frontend("a:1", Some("late")) };
+    let found = assess(&with(with_late_catalog(leader())), None, &[late]);
+    assert_eq!(found.better_leader, None, "both faulty links end at the catalog");
+}
+
+#[test]
+fn the_public_summary_has_no_address_and_quotes_no_error() {
+    const SECRET: &str = "10.0.0.7:80";
+    let mut corrupt = blaming(follower(2), &[2]);
+    let health = corrupt.health.as_mut().unwrap();
+    health.problems[0].cause = Some(SECRET.into());
+    health.disagreement = Some(SECRET.into());
+    let reports = [down(1, SECRET), corrupt, leader()];
+    let far = FrontendReport { round_trips_ms: [(3, 500.0)].into(), ..frontend(SECRET, None) };
+    let frontends = [far, frontend(SECRET, Some("down"))];
+    for catalog in [CatalogProblem::NotReady(SECRET.into()), CatalogProblem::Absent(Absence::Silent(SECRET.into()))] {
+        assert_eq!(assess(&reports, Some(&catalog), &frontends).summary.matches(SECRET).count(), 6);
+        let public = assess_for_public(&reports, Some(&catalog), &frontends);
+        assert!(public.findings.len() == 6 && !public.summary.contains(SECRET), "{}", public.summary);
     }
 }

@@ -1,28 +1,106 @@
 //! Turns a diagnosis into the sentence that `bazaar status` and the dashboard show.
 
-use std::{fmt, time::Duration};
+use std::time::Duration;
 
 use super::{
     Absence,
     findings::{Diagnosis, Finding, Process, Verdict},
 };
 
-/// Returns one line with the state, the verdict and the findings.
-pub(super) fn summary(diagnosis: &Diagnosis<'_>) -> String {
-    let findings: Vec<String> = diagnosis.findings.iter().map(ToString::to_string).collect();
-    let mut parts = Vec::from_iter(headline(diagnosis.verdict));
-    if !findings.is_empty() {
-        parts.push(findings.join(", "));
+/// Who reads the sentence.
+#[derive(Clone, Copy)]
+pub(super) enum Audience {
+    Operator,
+    /// Anybody who can reach a frontend, and must not learn internal addresses or paths.
+    Public,
+}
+
+impl Audience {
+    /// Returns one line with the state, the verdict and the findings.
+    pub(super) fn summary(self, diagnosis: &Diagnosis<'_>) -> String {
+        let findings: Vec<String> = diagnosis.findings.iter().map(|finding| self.finding(finding)).collect();
+        let mut parts = Vec::from_iter(headline(diagnosis.verdict, self));
+        if !findings.is_empty() {
+            parts.push(findings.join(", "));
+        }
+        format!("{:?}: {}", diagnosis.state(), parts.join("; "))
     }
-    format!("{:?}: {}", diagnosis.state(), parts.join("; "))
+
+    /// Describes a finding, and names all its suspects.
+    pub(super) fn finding(self, finding: &Finding<'_>) -> String {
+        match finding {
+            Finding::Absent { id, why } => self.absence(&Process::Replica(*id), why),
+            Finding::CatalogAbsent(why) => self.absence(&Process::Catalog, why),
+            Finding::OtherCluster { id, own, main } => {
+                format!("replica {id} is down (its data belongs to cluster {own}, not to {main})")
+            }
+            Finding::Reported { problem, .. } => self.choose(problem.to_string(), &problem.problem),
+            Finding::Disagreement(text) => self.choose((*text).to_owned(), "the machines are configured differently"),
+            Finding::NotVoting(replica) => format!("replica {} does not vote ({})", replica.id, replica.role_name()),
+            Finding::NotFollowing { replica, leader } => {
+                format!("replica {} does not follow replica {leader} ({})", replica.id, replica.role_name())
+            }
+            Finding::CatchingUp { id, lag } => format!("replica {id} is catching up ({lag} log entries behind)"),
+            Finding::NotKeepingUp { id, leader } => format!("replica {id} is not keeping up with replica {leader}"),
+            Finding::NoFrontendReaches(id) => format!("no frontend reaches replica {id}"),
+            Finding::Election => "an election is in progress".to_owned(),
+            Finding::CatalogOutOfSync { leader, reason } => {
+                let fact = format!("the catalog is not in sync with replica {leader}");
+                self.choose(format!("{fact}: {reason}"), &fact)
+            }
+            Finding::CatalogSlow { leader, effect } => {
+                let fact = format!("the catalog's link with replica {leader} is slow");
+                self.choose(format!("{fact}: {effect}"), &fact)
+            }
+            Finding::Frontend { frontend, problem } => format!("{}: {problem}", self.frontend(&frontend.address)),
+            Finding::CatalogLink(id) => format!("the catalog keeps losing contact with replica {id}"),
+            Finding::SlowDisk { id, sync_ms } => format!("replica {id}'s disk is slow ({sync_ms} ms per fsync)"),
+            Finding::Starved(replica) => format!(
+                "replica {} is short of CPU or blocked on I/O (its timers fire {} ms late)",
+                replica.id, replica.timer_lag_ms
+            ),
+            Finding::Far { from, to, round_trip_ms } => {
+                format!("{} is {round_trip_ms:.0} ms from {}", self.name(from), self.name(to))
+            }
+        }
+    }
+
+    fn absence(self, process: &Process, why: &Absence) -> String {
+        let name = self.name(process);
+        let fact = format!("{name} is {}", why.state());
+        match why {
+            Absence::Down(reason) | Absence::Silent(reason) => self.choose(format!("{fact} ({reason})"), &fact),
+            Absence::Denied(reason) => self.choose(format!("{name}: {reason}"), &fact),
+            Absence::Paused => fact,
+        }
+    }
+
+    fn name(self, process: &Process) -> String {
+        match process {
+            Process::Replica(id) => format!("replica {id}"),
+            Process::Catalog => "the catalog".to_owned(),
+            Process::Frontend(address) => self.frontend(address),
+        }
+    }
+
+    fn frontend(self, address: &str) -> String {
+        self.choose(format!("frontend {address}"), "a frontend")
+    }
+
+    fn choose(self, for_operator: String, for_public: &str) -> String {
+        match self {
+            Self::Operator => for_operator,
+            Self::Public => for_public.to_owned(),
+        }
+    }
 }
 
 /// Describes a verdict, or returns `None` if it adds nothing to the findings.
-fn headline(verdict: Verdict<'_>) -> Option<String> {
+fn headline(verdict: Verdict<'_>, audience: Audience) -> Option<String> {
     Some(match verdict {
         Verdict::Denied => return None,
         Verdict::NotChecked => "no replica has been checked yet".to_owned(),
-        Verdict::FrontendTrades { address } => format!("frontend {address} accepts trades"),
+        Verdict::FrontendTrades { address } => format!("{} accepts trades", audience.frontend(address)),
         Verdict::LostCluster { expected } => {
             format!("cluster {expected} has run here, but no running replica has its data")
         }
@@ -43,7 +121,7 @@ fn headline(verdict: Verdict<'_>) -> Option<String> {
             format!("replica {} leads, but too few replicas have free disk space", leader.id)
         }
         Verdict::NoFrontend { leader } => format!("replica {} leads, but no frontend accepts trades", leader.id),
-        Verdict::Trading { leader, leads_for, spare } => {
+        Verdict::Trading { leader, leads_for, spare, .. } => {
             let since = leads_for.map(|duration| format!(" for {}", format_duration(duration))).unwrap_or_default();
             let spare = match spare {
                 0 => "cannot lose another replica".to_owned(),
@@ -52,47 +130,6 @@ fn headline(verdict: Verdict<'_>) -> Option<String> {
             format!("replica {} leads term {}{since}; {spare}", leader.id, leader.term)
         }
     })
-}
-
-impl fmt::Display for Finding<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Absent { id, why } => match why {
-                Absence::Down(reason) | Absence::Silent(reason) => {
-                    write!(f, "replica {id} is {} ({reason})", why.state())
-                }
-                Absence::Paused => write!(f, "replica {id} is paused"),
-                Absence::Denied(reason) => write!(f, "replica {id}: {reason}"),
-            },
-            Self::OtherCluster { id, own, main } => {
-                write!(f, "replica {id} is down (its data belongs to cluster {own}, not to {main})")
-            }
-            Self::Reported(problem) => f.write_str(problem),
-            Self::NotVoting(replica) => write!(f, "replica {} does not vote ({})", replica.id, replica.role_name()),
-            Self::NotFollowing { replica, leader } => {
-                write!(f, "replica {} does not follow replica {leader} ({})", replica.id, replica.role_name())
-            }
-            Self::CatchingUp { id, lag } => write!(f, "replica {id} is catching up ({lag} log entries behind)"),
-            Self::NotKeepingUp { id, leader } => write!(f, "replica {id} is not keeping up with replica {leader}"),
-            Self::NoFrontendReaches(id) => write!(f, "no frontend reaches replica {id}"),
-            Self::Election => f.write_str("an election is in progress"),
-            Self::Catalog(reason) => write!(f, "catalog: {reason}"),
-            Self::Frontend { address, problem } => write!(f, "frontend {address}: {problem}"),
-            Self::CatalogLink(id) => write!(f, "the catalog keeps losing contact with replica {id}"),
-            Self::SlowDisk { id, sync_ms } => write!(f, "replica {id}'s disk is slow ({sync_ms} ms per fsync)"),
-            Self::Far { from, to, round_trip_ms } => write!(f, "{from} is {round_trip_ms:.0} ms from {to}"),
-        }
-    }
-}
-
-impl fmt::Display for Process<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Replica(id) => write!(f, "replica {id}"),
-            Self::Catalog => f.write_str("the catalog"),
-            Self::Frontend(address) => write!(f, "frontend {address}"),
-        }
-    }
 }
 
 /// Formats a number with a noun that has a regular plural: `1 order`, `2 orders`.

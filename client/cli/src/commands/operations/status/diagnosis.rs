@@ -54,6 +54,8 @@ pub(super) enum Step {
     CheckReplicas,
     /// Wait for the election, and check the replicas if it does not end.
     AwaitLeader,
+    /// Transfer leadership to this replica, because the leader's host is suspect.
+    Transfer(ReplicaId),
     /// Check the frontend at this address.
     CheckFrontend(String),
     /// Specify another frontend, because none of those that were asked is usable.

@@ -1,6 +1,9 @@
 //! The frontends in the status: those that the cluster knows, and those that the operator specifies.
 
-use bazaar_protocol::{ErrorKind, status::health::FrontendReport};
+use bazaar_protocol::{
+    ErrorKind, ReplicaId,
+    status::health::{FrontendReport, Process},
+};
 use bazaar_runtime::Caller;
 use serde::Serialize;
 
@@ -31,11 +34,13 @@ pub(crate) enum FirstFrontend {
 
 /// Returns one row for each frontend. `asked` has the URLs that were asked directly, each with its response to `GET
 /// /readyz`. `known` has the frontends that the replicas and the catalog report. A frontend in both lists gets one row.
+/// `leader` is the replica that accepts trades, if any.
 pub(super) fn rows(
     caller: &Caller,
     first: FirstFrontend,
     asked: Vec<(String, Result<(), Failure>)>,
     mut known: Vec<FrontendReport>,
+    leader: Option<ReplicaId>,
 ) -> Vec<FrontendRow> {
     let mut rows = Vec::new();
     let address_of = |url: &str| url.split_once("://").map_or(url, |(_, address)| address).to_owned();
@@ -58,7 +63,16 @@ pub(super) fn rows(
         match &response {
             Ok(()) => report.accepts_trades = true,
             Err(failure) => {
-                report.problem = Some(reason(failure));
+                let reason = reason(failure);
+                let (problem, other_end) = match (failure.kind(), leader) {
+                    (Some(ErrorKind::CatalogUnavailable), _) => (reason, Some(Process::Catalog)),
+                    (Some(ErrorKind::NoLeader | ErrorKind::NoQuorum), Some(id)) => {
+                        (format!("cannot trade through replica {id}: {reason}"), Some(Process::Replica(id)))
+                    }
+                    _ => (reason, None),
+                };
+                report.problem = Some(problem);
+                report.other_ends = other_end.into_iter().collect();
                 if outage != Some(Outage::NotPermitted) {
                     // A frontend that is missing only the catalog is not ready, but still takes trades.
                     report.accepts_trades = failure.kind() == Some(ErrorKind::CatalogUnavailable);
@@ -86,7 +100,7 @@ mod tests {
     fn a_host_needs_no_frontend_of_its_own() {
         let shown = |first, response, known: &[&str]| {
             let known = known.iter().map(|address| FrontendReport::new(address, None)).collect();
-            let rows = rows(&Caller::new(), first, vec![("http://own:1".into(), response)], known);
+            let rows = rows(&Caller::new(), first, vec![("http://own:1".into(), response)], known, None);
             rows.iter().map(|row| format!("{} {}", row.report.address, row.report.accepts_trades)).collect::<Vec<_>>()
         };
         assert_eq!(shown(Guessed, Err(Failure::Refused(String::new())), &["a:1"]), ["a:1 true"]);

@@ -42,7 +42,8 @@ use bazaar_protocol::{
     api::{Health, Role, leases::HolderStatus},
     config::ClusterConfig,
     status::health::{
-        Absence, ClusterHealth, ClusterState, ReplicaReport, assess, can_restart, is_removed, newest_leader,
+        Absence, ClusterHealth, ClusterState, FindingView, ReplicaReport, assess, can_restart, is_removed,
+        newest_leader,
     },
 };
 use clap::Args;
@@ -115,7 +116,7 @@ pub struct StatusArgs {
     /// comma-separated list.
     #[arg(long = "frontend", value_name = "URL", value_delimiter = ',')]
     pub frontends: Vec<String>,
-    /// Also show each replica's term, log indexes and order digest.
+    /// Also show each replica's term, log indexes and order digest, and the round trips of a healthy cluster.
     #[arg(long)]
     pub wide: bool,
 }
@@ -135,6 +136,8 @@ pub struct StatusReport {
     pub state: ClusterState,
     /// The state with its reasons.
     pub summary: String,
+    /// The reasons one by one, each with the processes that may be its cause.
+    pub findings: Vec<FindingView>,
     /// The processes that do not respond, as `bazaar cluster` names them.
     pub silent: Vec<Name>,
     /// What the operator should do.
@@ -246,7 +249,8 @@ impl Report for StatusReport {
             lines.extend(self.step_sentences());
         }
         lines.extend(self.warnings.iter().map(|warning| format!("Warning from {warning}")));
-        let parts = [Some(table_text(&processes)), self.round_trips(colour), Some(lines.join("\n"))];
+        let round_trips = self.round_trips(colour).filter(|_| self.wide || self.state != ClusterState::Healthy);
+        let parts = [Some(table_text(&processes)), round_trips, Some(lines.join("\n"))];
         parts.into_iter().flatten().collect::<Vec<_>>().join("\n\n")
     }
 }
@@ -312,10 +316,11 @@ pub(crate) async fn collect(
     let survey = Survey::take(context, config, first, more_frontends).await;
     let catalog = survey.catalog.as_ref().map(outage::reason);
     let frontends: Vec<_> = survey.frontends.iter().map(|row| row.report.clone()).collect();
-    let ClusterHealth { state, summary, blocker, leader_last } =
-        assess(&survey.reports, catalog.as_deref(), &frontends);
+    let ClusterHealth { state, summary, findings, better_leader, blocker, leader_last } =
+        assess(&survey.reports, survey.catalog.as_ref().map(outage::catalog_problem).as_ref(), &frontends);
     let outages = diagnosis::outages(&survey);
     let mut next_steps = diagnosis::next_steps(blocker, &outages);
+    next_steps.extend(better_leader.map(Step::Transfer));
     next_steps.extend(diagnosis::frontend_steps(&survey, blocker));
     let rows = survey.replicas.iter().zip(&survey.reports).zip(&survey.digests);
     let rows = rows.map(async |((replica, report), digest)| {
@@ -340,6 +345,7 @@ pub(crate) async fn collect(
         frontends: survey.frontends,
         state,
         summary,
+        findings,
         silent: diagnosis::processes_with(&outages, &[Outage::Stopped, Outage::Silent]),
         denied: diagnosis::processes_with(&outages, &[Outage::NotPermitted]),
         next_steps,
@@ -409,6 +415,7 @@ mod tests {
             summary: "Degraded: replica 1 leads term 5; cannot lose another replica; replica 2 is down (refused), \
                        catalog: refused"
                 .into(),
+            findings: Vec::new(),
             denied: Vec::new(),
             silent: vec![Name::Replica(2), Name::Catalog],
             next_steps: vec![Step::CheckReplicas],

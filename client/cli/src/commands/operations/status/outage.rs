@@ -2,7 +2,11 @@
 
 use std::time::Duration;
 
-use bazaar_protocol::{ErrorKind, api::Health};
+use bazaar_protocol::{
+    ErrorKind,
+    api::Health,
+    status::health::{Absence, CatalogProblem},
+};
 
 use crate::output::exit::{Failure, with_hint};
 
@@ -69,6 +73,23 @@ pub(super) fn outage(failure: &Failure) -> Option<Outage> {
         _ if failure.kind() == Some(ErrorKind::InvalidRequest) => Some(Outage::NotPermitted),
         _ if failure.status().is_none() => Some(Outage::Silent),
         _ => None,
+    }
+}
+
+/// Classifies a request that got no useful response.
+pub(super) fn absence(failure: &Failure) -> Absence {
+    match outage(failure) {
+        Some(Outage::NotPermitted) => Absence::Denied(reason(failure)),
+        Some(Outage::Silent) => Absence::Silent(reason(failure)),
+        _ => Absence::Down(reason(failure)),
+    }
+}
+
+/// Classifies a failed readiness check of the catalog.
+pub(super) fn catalog_problem(failure: &Failure) -> CatalogProblem {
+    match outage(failure) {
+        Some(_) => CatalogProblem::Absent(absence(failure)),
+        None => CatalogProblem::NotReady(reason(failure)),
     }
 }
 

@@ -8,7 +8,7 @@ use bazaar_protocol::{
     config::ClusterConfig,
     status::{
         frontends::find,
-        health::{Absence, ReplicaReport, newest_leader, voters},
+        health::{ReplicaReport, newest_leader, voters},
     },
 };
 use bazaar_runtime::Caller;
@@ -16,7 +16,7 @@ use futures::future::{join_all, join4};
 
 use super::{
     frontends::{self, FirstFrontend, FrontendRow},
-    outage::{Outage, outage, reason, settled},
+    outage::{Outage, absence, settled},
 };
 use crate::{
     api::admin::{Replica, catalog_frontends, ready},
@@ -73,13 +73,14 @@ impl Survey {
 
         let known = find(&reports, at_catalog.as_deref().ok());
         let is_refused = outages.contains(&Some(Outage::NotPermitted));
-        if is_refused && !newest_leader(&reports).is_some_and(|leader| leader.ready) {
+        let leader = newest_leader(&reports).filter(|leader| leader.ready).map(|leader| leader.id);
+        if is_refused && leader.is_none() {
             // If a replica that rejects our credentials leads, only the frontends can say whether trades commit.
             let urls = known.iter().map(|frontend| caller.url(&frontend.address, ""));
             let others = join_all(urls.filter(|url| asked.iter().all(|(known, _)| known != url)).map(ask)).await;
             asked.extend(others);
         }
-        let mut frontends = frontends::rows(caller, first, asked, known);
+        let mut frontends = frontends::rows(caller, first, asked, known, leader);
         if first == FirstFrontend::Guessed && is_refused {
             // The replicas rejected our credentials, so we do not know where frontends should run. Do not report a
             // frontend as stopped only because none runs at the guessed URL.
@@ -107,12 +108,7 @@ fn unconfigured(config: &ClusterConfig, caller: &Caller, healths: &[Result<Healt
 
 /// Turns the response of replica `id` to a health request into the report from which the cluster's state is assessed.
 fn report(id: ReplicaId, health: Result<Health, Failure>) -> ReplicaReport {
-    let absence = |failure: Failure| match outage(&failure) {
-        Some(Outage::NotPermitted) => Absence::Denied(reason(&failure)),
-        Some(Outage::Silent) => Absence::Silent(reason(&failure)),
-        _ => Absence::Down(reason(&failure)),
-    };
-    ReplicaReport { id, health: health.map_err(absence), leads_for: None }
+    ReplicaReport { id, health: health.map_err(|failure| absence(&failure)), leads_for: None }
 }
 
 /// Asks a ready leader for the members and their lag. Returns an empty list if there is none, or if the request fails.

@@ -74,6 +74,10 @@ impl fmt::Display for Step {
             Self::MakeSpace => f.write_str("free up disk space; trades then resume automatically"),
             Self::CheckReplicas => f.write_str("check the network between the replicas, and their disks"),
             Self::AwaitLeader => write!(f, "if no leader is ready in a few seconds, {}", Self::CheckReplicas),
+            Self::Transfer(id) => {
+                let transfer = hint::command(format!("members transfer {id}"));
+                write!(f, "the leader's host or network may be the cause; if this persists, run: {transfer}")
+            }
             Self::CheckFrontend(address) => write!(f, "check frontend {address} and its network"),
             Self::NameAnotherFrontend => f.write_str("or specify another frontend with --url"),
         }
