@@ -7,7 +7,7 @@ use std::{
 
 use bazaar_protocol::{
     Address, MonotonicTime, ReplicaId,
-    api::{Data, DigestView, Health, MemberView, Role, leases::FrontendStatus},
+    api::{Data, Health, MemberView, Role, leases::FrontendStatus},
     config::ClusterConfig,
     status::{
         frontends,
@@ -16,14 +16,14 @@ use bazaar_protocol::{
     },
 };
 use bazaar_runtime::{CallError, Caller, Clock, RequestId, telemetry::metrics::metrics_handle};
-use futures::future::{join, join_all, join4};
+use futures::future::{join_all, join4};
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
 use super::{
     control::{Control, ProcessState},
     history,
-    model::{ObservedOutage, ReplicaState, View, newest_leader, votes},
+    model::{ObservedOutage, ReplicaState, View, newest_leader},
     traffic::{Counters, Meter},
 };
 use crate::{
@@ -33,7 +33,7 @@ use crate::{
 
 /// The health check timeout. It is short, so that a paused process hardly delays the update.
 const HEALTH_TIMEOUT: Duration = Duration::from_millis(400);
-/// Timeout of requests for the Raft state and the digest.
+/// Timeout of requests for the Raft state.
 const DETAILS_TIMEOUT: Duration = Duration::from_millis(800);
 
 /// Number of events kept per replica: enough for the failovers that are shown.
@@ -116,26 +116,20 @@ impl Collector {
         let at_catalog = self.get::<Vec<FrontendStatus>>(&self.frontends_url, HEALTH_TIMEOUT);
         let (healths, catalog, knows_leader, at_catalog) =
             join4(healths, self.catalog(), self.knows_leader(), at_catalog).await;
-        let responses = || healths.iter().filter_map(|(_, health)| health.as_ref().ok());
-        // A removed replica may still count itself as a voter.
-        let members = responses().max_by_key(|health| health.applied).map_or(&[][..], |health| &health.voters);
-        let voters = responses().filter(|health| votes(health) && members.iter().any(|voter| voter.id == health.id));
-        // Digests are comparable only at the same order number, so use the newest order that every voter has.
-        let digest_number = voters.map(|health| health.orders).min().unwrap_or(0);
         // Under load, a log grows between two responses. The leader is asked last, so that no follower seems to be ahead.
         let (leaders, followers): (Vec<_>, Vec<_>) =
             healths.into_iter().partition(|(_, health)| health.as_ref().is_ok_and(|it| it.role == Role::Leader));
         let mut replicas = Vec::new();
         for group in [followers, leaders] {
-            replicas.extend(join_all(group.into_iter().map(|health| self.fetch_details(health, digest_number))).await);
+            replicas.extend(join_all(group.into_iter().map(|health| self.fetch_details(health))).await);
         }
         replicas.sort_by_key(|replica| replica.id);
         forget_lost_logs(&mut replicas);
         self.remember(&replicas);
         let at_unix_ms = unix_ms();
-        let events = history::events(&replicas);
         let failovers = history::failovers(&replicas, &self.outages());
         let catch_ups = history::catch_ups(&replicas, &failovers);
+        let events = history::other_events(&replicas, &failovers, &catch_ups);
         let reports: Vec<ReplicaReport> = replicas.iter().map(|replica| replica.report(at_unix_ms)).collect();
         // Screen readers announce every change of the status, so they get one without the running time of the term.
         let steady: Vec<ReplicaReport> =
@@ -162,11 +156,10 @@ impl Collector {
             replicas,
             catalog_problem,
             knows_leader,
-            digest_number,
             failovers,
             catch_ups,
             warnings: warnings(&reports, control.is_some()),
-            events: events.into_iter().take(history::EVENTS_MAX).collect(),
+            events,
         }
     }
 
@@ -192,33 +185,20 @@ impl Collector {
         matches!(timeout(self.with_travel(HEALTH_TIMEOUT), self.gateway.leader()).await, Ok(Ok(_)))
     }
 
-    /// Adds the Raft state of a replica to its health, and its digest of the orders up to `number`. An unreachable
-    /// replica keeps its last known Raft state.
-    async fn fetch_details(&self, (id, health): (ReplicaId, Result<Health, Absence>), number: u64) -> ReplicaState {
-        let mut replica = ReplicaState {
-            id,
-            health,
-            raft: self.last_known.get(&id).cloned(),
-            is_current: false,
-            is_member: true,
-            digest: None,
-        };
+    /// Adds the Raft state of a replica to its health. An unreachable replica keeps its last known Raft state.
+    async fn fetch_details(&self, (id, health): (ReplicaId, Result<Health, Absence>)) -> ReplicaState {
+        let mut replica =
+            ReplicaState { id, health, raft: self.last_known.get(&id).cloned(), is_current: false, is_member: true };
         if !replica.is_reachable() {
             return replica;
         }
-        let admin = self.caller.url(&self.addresses[&id].admin, "/admin");
-        let (raft, digest) = join(
-            self.get::<RaftView>(&format!("{admin}/raft"), DETAILS_TIMEOUT),
-            self.get::<DigestView>(&format!("{admin}/digest?number={number}"), DETAILS_TIMEOUT),
-        )
-        .await;
-        if let Ok(mut raft) = raft {
+        let url = self.caller.url(&self.addresses[&id].admin, "/admin/raft");
+        if let Ok(mut raft) = self.get::<RaftView>(&url, DETAILS_TIMEOUT).await {
             // Keep only the newest events.
             raft.events.drain(..raft.events.len().saturating_sub(EVENTS_KEPT_MAX));
             replica.raft = Some(raft);
             replica.is_current = true;
         }
-        replica.digest = digest.ok().filter(|digest| digest.number == number).map(|digest| digest.digest);
         replica
     }
 
@@ -277,7 +257,6 @@ fn observed(outage: &Outage, wall: impl Fn(MonotonicTime) -> f64) -> ObservedOut
         last_contact: wall(outage.last_contact),
         noticed: wall(outage.noticed),
         found: outage.found.map(&wall),
-        has_waited: outage.waited_from.is_some(),
         gap: outage.gap().map(|(begin, end)| (wall(begin), wall(end))),
     }
 }

@@ -58,14 +58,7 @@ pub(crate) fn replica(id: ReplicaId) -> ReplicaState {
         digest: DigestView { number: 38, digest: "d1g3st".into(), orders: 38 },
         events: Vec::new(),
     };
-    ReplicaState {
-        id,
-        health: Ok(health),
-        raft: Some(raft),
-        is_current: true,
-        is_member: true,
-        digest: Some("d1g3st".into()),
-    }
+    ReplicaState { id, health: Ok(health), raft: Some(raft), is_current: true, is_member: true }
 }
 
 /// A healthy cluster of three.
@@ -86,7 +79,6 @@ pub(crate) fn view() -> View {
         catalog_problem: None,
         knows_leader: true,
         route: Some(3),
-        digest_number: 38,
         failovers: Vec::new(),
         catch_ups: Vec::new(),
         warnings: BTreeSet::new(),
@@ -128,7 +120,6 @@ pub(crate) fn outage() -> ObservedOutage {
         last_contact: 1_029.5,
         noticed: 1_031.0,
         found: Some(1_050.0),
-        has_waited: true,
         gap: Some((1_029.5, 1_053.5)),
     }
 }

@@ -13,27 +13,42 @@ use super::model::{ObservedFailover, ObservedOutage, ReplicaState};
 /// Number of failovers and catch-ups shown.
 pub(crate) const STORIES_MAX: usize = 5;
 /// Number of events shown.
-pub(crate) const EVENTS_MAX: usize = 30;
+const EVENTS_MAX: usize = 30;
 /// How long after an election the old leader may still have responded to this frontend. A leader that is cut off from
 /// the other replicas keeps responding until the frontend hears of the new one. This also allows for clock skew.
 const CONTACT_AFTER_ELECTION_MS: f64 = 1_000.0;
 
-/// The events of all replicas, newest first.
-pub(crate) fn events(replicas: &[ReplicaState]) -> Vec<(ReplicaId, RaftEvent)> {
-    let of = |replica: &ReplicaState| {
-        let id = replica.id;
-        // Take each replica's events newest first, because the sort below keeps the order of events that have the same
-        // millisecond.
-        replica
-            .events()
-            .iter()
-            .rev()
-            .map(move |event| (id, RaftEvent { what: sentence(event), ..event.clone() }))
-            .collect()
+/// A step's time differs from that of its event by less than this. Steps are moved to keep them in causal order.
+const STEP_SHIFT_MS_MAX: f64 = 1_000.0;
+
+/// The last events of all replicas, newest first, except those that the `failovers` and `catch_ups` show as steps.
+pub(crate) fn other_events(
+    replicas: &[ReplicaState],
+    failovers: &[ObservedFailover],
+    catch_ups: &[CatchUp],
+) -> Vec<(ReplicaId, RaftEvent)> {
+    let of_failovers = failovers.iter().flat_map(|observed| &observed.failover.steps);
+    let shown: Vec<&Step> = of_failovers.chain(catch_ups.iter().flat_map(|catch_up| &catch_up.steps)).collect();
+    let is_shown = |step: Step| {
+        let mut alike = shown.iter().filter(|other| other.replica == step.replica && other.action == step.action);
+        alike.any(|other| (other.at - step.at).abs() < STEP_SHIFT_MS_MAX)
     };
-    let mut all: Vec<(ReplicaId, RaftEvent)> = replicas.iter().flat_map::<Vec<_>, _>(of).collect();
+    // Take each replica's events newest first, because the sort keeps the order of events within a millisecond.
+    let mut all: Vec<(ReplicaId, &RaftEvent)> =
+        replicas.iter().flat_map(|replica| replica.events().iter().rev().map(|event| (replica.id, event))).collect();
     all.sort_by_key(|(id, event)| (std::cmp::Reverse(event.unix_ms), *id));
-    all
+    let others = all.into_iter().filter(|(id, event)| !Step::of(*id, event).is_some_and(is_shown)).take(EVENTS_MAX);
+    others.map(|(id, event)| (id, RaftEvent { what: sentence(event), ..event.clone() })).collect()
+}
+
+/// When the cluster lost its quorum, if a replica that responds has recorded that. An isolated replica loses its
+/// majority before the cluster does, so the latest loss counts.
+pub(crate) fn quorum_lost_at(replicas: &[ReplicaState]) -> Option<UnixMs> {
+    let is_about_quorum = |event: &&RaftEvent| {
+        matches!(event.details, EventDetails::QuorumLost | EventDetails::QuorumBack | EventDetails::Started { .. })
+    };
+    let latest = replicas.iter().filter_map(|replica| replica.current()?.events.iter().rfind(is_about_quorum));
+    Some(latest.filter(|event| event.details == EventDetails::QuorumLost).map(|event| event.unix_ms).max()? as UnixMs)
 }
 
 /// The event as a sentence, without reasons that can contain internal addresses.
@@ -88,7 +103,7 @@ fn add_steps(outage: &ObservedOutage, failover: &mut Failover) {
     let cut = failover.time_of(|action| *action == Action::Isolated).unwrap_or_default();
     let mut add = |at: Option<UnixMs>, replica, action| {
         if let Some(at) = at {
-            failover.add(Step { at, replica, action });
+            failover.add(Step::new(at, replica, action));
         }
     };
     // Trades that arrive after the frontend has given up on the old leader were never sent there.
@@ -103,7 +118,7 @@ fn add_steps(outage: &ObservedOutage, failover: &mut Failover) {
 }
 
 /// Returns the last catch-ups that none of the `failovers` contains, newest first. A rejoin that changed nothing is
-/// omitted, and so is the first start of a replica.
+/// omitted, and so is the first start of a cluster.
 pub(crate) fn catch_ups(replicas: &[ReplicaState], failovers: &[ObservedFailover]) -> Vec<CatchUp> {
     let matters = |step: &Step| match step.action {
         Action::CaughtUp(result) => result.by_snapshot || result.entries > 0,
@@ -112,7 +127,9 @@ pub(crate) fn catch_ups(replicas: &[ReplicaState], failovers: &[ObservedFailover
     };
     let mut all = CatchUp::all(&history(replicas));
     let is_shown = |it: &CatchUp| it.follows_failover() && failovers.iter().any(|shown| shown.failover.term == it.term);
-    all.retain(|it| it.old_term > 0 && !is_shown(it) && it.steps.iter().any(matters));
+    // The founding members start with the first entry in their logs. A replica that joins later starts with none.
+    let has_joined = |it: &CatchUp| it.own_steps().any(|step| step.log.as_ref().is_some_and(|log| log.last.is_none()));
+    all.retain(|it| (it.old_term > 0 || has_joined(it)) && !is_shown(it) && it.steps.iter().any(matters));
     all.sort_by_key(|it| std::cmp::Reverse(it.steps.last().map(|step| step.at as u64)));
     all.truncate(STORIES_MAX);
     all
@@ -120,6 +137,8 @@ pub(crate) fn catch_ups(replicas: &[ReplicaState], failovers: &[ObservedFailover
 
 #[cfg(test)]
 mod tests {
+    use bazaar_protocol::status::{events::CaughtUp, raft_view::RecordedLog};
+
     use super::*;
     use crate::dashboard::fixtures::{self, outage};
 
@@ -160,7 +179,7 @@ mod tests {
         ];
         let mut replica = fixtures::replica(1);
         replica.raft.as_mut().unwrap().events = hidden.map(|details| RaftEvent::new(5, 7, details)).into();
-        let shown = events(&[replica]);
+        let shown = other_events(&[replica], &[], &[]);
         assert!(shown.len() == 4 && shown.iter().all(|(_, event)| !event.what.contains("127.0.0.1")), "{shown:?}");
         assert!(shown[0].1.what.contains("snapshot"), "the newest is not first: {shown:?}");
     }
@@ -177,5 +196,26 @@ mod tests {
         assert_eq!(newest(&[outage(), later]).outage, Some(outage()));
         assert_eq!(newest(&[ObservedOutage { last_contact: 2_200.0, found: Some(2_300.0), ..outage() }]).outage, None);
         assert_eq!(newest(&[ObservedOutage { successor: Some(1), ..outage() }]).outage, None);
+    }
+
+    #[test]
+    fn the_events_do_not_repeat_the_steps_of_a_failover() {
+        let replicas = fixtures::after_a_crash();
+        let others = other_events(&replicas, &failovers(&replicas, &[]), &[]);
+        assert_eq!(others.iter().map(|(_, event)| &event.what).collect::<Vec<_>>(), ["follows replica 3"; 2]);
+    }
+
+    #[test]
+    fn the_first_start_of_a_replica_is_a_catch_up_unless_it_founded_the_cluster() {
+        for (last, stories) in [(None, 1), (Some(0), 0)] {
+            let log = Some(RecordedLog { last, ..RecordedLog::default() });
+            let result = CaughtUp { leader: 3, by_snapshot: false, entries: 40, index: 40, took_ms: 5 };
+            let mut replica = fixtures::replica(1);
+            replica.raft.as_mut().unwrap().events = vec![
+                RaftEvent { log, ..RaftEvent::new(50, 0, EventDetails::Started { starts: 1 }) },
+                RaftEvent::new(60, 7, EventDetails::CaughtUp { result }),
+            ];
+            assert_eq!(catch_ups(&[replica], &[]).len(), stories);
+        }
     }
 }

@@ -22,7 +22,7 @@ const BEFORE_TERM_ENTRIES: u64 = 4;
 pub(crate) enum Cell {
     /// The log ends before this index.
     Missing,
-    /// The replica does not respond, and its log may have an entry here.
+    /// The log may have an entry here, but the replica has not reported that.
     Unknown,
     /// A snapshot has replaced the entry.
     Purged,
@@ -32,26 +32,43 @@ pub(crate) enum Cell {
     },
 }
 
-/// One row of the picture: a replica and its log. For an unreachable replica, this is the last log that it reported.
-#[derive(Debug)]
-pub(crate) struct Lane<'a> {
-    pub(crate) replica: &'a ReplicaState,
+/// One row of the picture: a replica and what is known of its log.
+#[derive(Debug, Clone)]
+pub(crate) struct Lane {
+    pub(crate) replica: ReplicaId,
     pub(crate) log: Option<LogView>,
+    /// Whether the log is known to end where `log` does. Otherwise it may have grown since.
+    pub(crate) is_complete: bool,
 }
 
-/// The logs of all replicas.
-#[derive(Debug)]
-pub(crate) struct Lanes<'a> {
-    pub(crate) rows: Vec<Lane<'a>>,
+/// The logs of all replicas at one moment: now, or at a step of a replay.
+#[derive(Debug, Clone)]
+pub(crate) struct Lanes {
+    pub(crate) rows: Vec<Lane>,
     /// The leader of each term, where known from the events.
-    leaders: BTreeMap<u64, ReplicaId>,
+    pub(crate) leaders: BTreeMap<u64, ReplicaId>,
 }
 
-impl<'a> Lanes<'a> {
+/// The index of each of the [`COLUMNS`], or `None` for a gap. They show the entries up to `last`, and also those around
+/// the index `pinned`. No index appears twice.
+pub(crate) fn columns(pinned: Option<u64>, last: u64) -> Vec<Option<u64>> {
+    let end = (last + 1).max(COLUMNS);
+    let half = COLUMNS / 2;
+    match pinned.map(|index| index.saturating_sub(BEFORE_TERM_ENTRIES)).filter(|first| first + COLUMNS < end) {
+        Some(first) => (first..first + half).map(Some).chain([None]).chain((end - half..end).map(Some)).collect(),
+        None => (end - COLUMNS..end).map(Some).collect(),
+    }
+}
+
+impl Lanes {
     /// Creates one lane for each replica, with the newest known state of its log.
-    pub(crate) fn of(replicas: &'a [ReplicaState]) -> Self {
-        let rows = replicas.iter().map(|replica| Lane { replica, log: newest_log(replica, replicas) }).collect();
-        Self { rows, leaders: history(replicas).leaders() }
+    pub(crate) fn of(replicas: &[ReplicaState]) -> Self {
+        let lane = |replica: &ReplicaState| Lane {
+            replica: replica.id,
+            log: newest_log(replica, replicas),
+            is_complete: replica.is_current || replica.is_empty(),
+        };
+        Self { rows: replicas.iter().map(lane).collect(), leaders: history(replicas).leaders() }
     }
 
     /// Iterates over the logs of all replicas that have reported one.
@@ -76,33 +93,23 @@ impl<'a> Lanes<'a> {
         starts.find(|first| first.term == term).map(|first| first.index)
     }
 
-    /// The index of each of the [`COLUMNS`], or `None` for a gap. They show the newest entries, and also those around the
-    /// index `pinned`. No index appears twice.
-    pub(crate) fn columns(&self, pinned: Option<u64>) -> Vec<Option<u64>> {
-        let end = (self.last() + 1).max(COLUMNS);
-        let half = COLUMNS / 2;
-        match pinned.map(|index| index.saturating_sub(BEFORE_TERM_ENTRIES)).filter(|first| first + COLUMNS < end) {
-            Some(first) => (first..first + half).map(Some).chain([None]).chain((end - half..end).map(Some)).collect(),
-            None => (end - COLUMNS..end).map(Some).collect(),
-        }
-    }
-
     /// Returns what the log of `lane` has at `index`. The state of an entry is judged against the logs of all replicas.
-    pub(crate) fn cell(&self, lane: &Lane<'_>, index: u64) -> Cell {
+    pub(crate) fn cell(&self, lane: &Lane, index: u64) -> Cell {
         let judged = |entry: LogPosition| Cell::Entry { term: entry.term, state: EntryState::of(entry, self.logs()) };
         let log = lane.log.as_ref();
-        if let Some(entry) = log.and_then(|log| log.entry(index)) {
-            return judged(entry);
-        }
         if log.and_then(|log| log.purged).is_some_and(|purged| index <= purged.index) {
             return Cell::Purged;
         }
-        if lane.replica.is_current || lane.replica.is_empty() || index > self.last() {
+        if let Some(entry) = log.and_then(|log| log.entry(index)) {
+            return judged(entry);
+        }
+        let is_past_end = Some(index) > log.and_then(|log| log.last);
+        if is_past_end && (lane.is_complete || index > self.last()) {
             return Cell::Missing;
         }
-        // The replica's log has grown since its last report. It is sure to have the committed entries that it added
+        // The replica has not reported this part of its log. It is sure to have the committed entries that it added
         // itself, as their leader.
-        let is_own = |entry: &LogPosition| self.leaders.get(&entry.term) == Some(&lane.replica.id);
+        let is_own = |entry: &LogPosition| self.leaders.get(&entry.term) == Some(&lane.replica);
         let mut copies = self.logs().filter_map(|log| log.entry(index)).filter(is_own).map(judged);
         copies.find(|cell| matches!(cell, Cell::Entry { state: EntryState::Committed, .. })).unwrap_or(Cell::Unknown)
     }
@@ -142,11 +149,10 @@ mod tests {
         let mut replicas = [replica(1)];
         let range = |indexes: std::ops::RangeInclusive<u64>| indexes.map(Some).collect::<Vec<_>>();
         let lanes = Lanes::of(&replicas);
-        assert_eq!(lanes.columns(lanes.start_of(7)), [range(7..=16), vec![None], range(31..=40)].concat());
-        assert_eq!(lanes.columns(Some(23)), [range(19..=28), vec![None], range(31..=40)].concat());
-        assert_eq!((lanes.columns(Some(24)), lanes.columns(None)), (range(20..=40), range(20..=40)));
-        log(&mut replicas[0]).last = Some(2);
-        assert_eq!(Lanes::of(&replicas).columns(Some(1)), range(0..=20));
+        assert_eq!(columns(lanes.start_of(7), 40), [range(7..=16), vec![None], range(31..=40)].concat());
+        assert_eq!(columns(Some(23), 40), [range(19..=28), vec![None], range(31..=40)].concat());
+        assert_eq!((columns(Some(24), 40), columns(None, 40)), (range(20..=40), range(20..=40)));
+        assert_eq!(columns(Some(1), 2), range(0..=20));
         log(&mut replicas[0]).purged = Some(LogPosition { term: 7, index: 12 });
         assert_eq!(Lanes::of(&replicas).start_of(7), None);
     }

@@ -8,8 +8,8 @@
 //!
 //! 1. While a dashboard is open, one task asks all processes for their state ([`collect`]) and stores the responses in
 //!    a [`model::View`].
-//! 2. [`lanes`] aligns the logs, [`history`] adds this frontend's steps to the failovers, and [`traffic`] calculates
-//!    the rates.
+//! 2. [`lanes`] aligns the logs, [`history`] adds this frontend's steps to the failovers, [`past_logs`] reconstructs
+//!    the logs at each step, and [`traffic`] calculates the rates.
 //! 3. [`render`] turns the view into named pieces of HTML, and [`parts`] notes which of them have changed.
 //! 4. [`stream`] sends the changed pieces to each browser.
 //!
@@ -37,6 +37,7 @@ mod lanes;
 mod log_entry;
 mod model;
 mod parts;
+mod past_logs;
 mod render;
 mod routes;
 pub(crate) mod stream;

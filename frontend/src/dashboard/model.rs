@@ -35,13 +35,11 @@ pub(crate) struct View {
     pub(crate) knows_leader: bool,
     /// The replica to which this frontend sends trades.
     pub(crate) route: Option<ReplicaId>,
-    /// The last order that the digests cover.
-    pub(crate) digest_number: u64,
     /// The last failovers, newest first.
     pub(crate) failovers: Vec<ObservedFailover>,
     /// The last catch-ups that are not part of a failover, newest first.
     pub(crate) catch_ups: Vec<CatchUp>,
-    /// The last events of all replicas, newest first.
+    /// The last events that are not steps of those, newest first.
     pub(crate) events: Vec<(ReplicaId, RaftEvent)>,
     pub(crate) traffic: Traffic,
 }
@@ -70,8 +68,6 @@ pub(crate) struct ReplicaState {
     pub(crate) is_current: bool,
     /// Whether the newest known membership includes the replica. True if no membership is known.
     pub(crate) is_member: bool,
-    /// The digest of the orders up to [`View::digest_number`].
-    pub(crate) digest: Option<String>,
 }
 
 impl ReplicaState {
@@ -134,11 +130,6 @@ impl ReplicaState {
     }
 }
 
-/// Whether a replica has a vote.
-pub(crate) fn votes(health: &Health) -> bool {
-    !matches!(health.role, Role::Learner | Role::Joining)
-}
-
 /// An outage as this frontend observed it. The fields correspond to those of the gateway's `Outage`.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct ObservedOutage {
@@ -147,8 +138,6 @@ pub(crate) struct ObservedOutage {
     pub(crate) last_contact: UnixMs,
     pub(crate) noticed: UnixMs,
     pub(crate) found: Option<UnixMs>,
-    /// Whether any trade had to wait for the new leader.
-    pub(crate) has_waited: bool,
     /// Start and end of the time in which trades waited and none got a response.
     pub(crate) gap: Option<(UnixMs, UnixMs)>,
 }

@@ -12,6 +12,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::{sleep, timeout};
 
 use super::Node;
+use crate::raft::{log_store::view::recorded_log, types::RaftMetrics};
 
 /// Minimum and maximum of the exponential backoff after a failed request to the leader.
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(10);
@@ -27,27 +28,20 @@ const SIGNAL_DELAY_MAX: Duration = Duration::from_millis(250);
 struct Stall {
     ended: Instant,
     length: Duration,
-    term: u64,
-    log_end: u64,
+    raft: RaftMetrics,
 }
 
 impl Node {
     /// Records an event indicating that this replica may be missing entries, and starts observing its catch-up.
-    pub(super) fn note_absence(&self, term: u64, event: EventDetails) {
-        self.note_absence_after(self.log_end(), term, event);
+    pub(super) fn note_absence(&self, event: EventDetails) {
+        self.note_absence_as_of(&self.raft_metrics(), event);
     }
 
-    fn note_absence_after(&self, log_end: u64, term: u64, event: EventDetails) {
-        self.events.note(term, event);
+    fn note_absence_as_of(&self, raft: &RaftMetrics, event: EventDetails) {
+        self.events.note_with_log(raft.current_term, event, Some(recorded_log(raft)));
         if since_absence(&self.events.all()).len() == 1 {
-            self.absent_after.send_replace(log_end);
+            self.absent_after.send_replace(raft.last_log_index.unwrap_or(0));
         }
-    }
-
-    /// The index of the last entry, even if it is purged.
-    fn log_end(&self) -> u64 {
-        let bounds = self.log.bounds();
-        bounds.last.or(bounds.purged).map_or(0, |entry| entry.index)
     }
 }
 
@@ -125,7 +119,7 @@ pub(super) async fn note_signals(node: &Node) {
     let mut ticks = ticks(LOOK_EVERY);
     let mut stall: Option<Stall> = None;
     let is_recent = |stall: &Stall| stall.ended.elapsed() < SIGNAL_DELAY_MAX;
-    let sample = |length| Stall { ended: Instant::now(), length, term: node.status().term, log_end: node.log_end() };
+    let sample = |length| Stall { ended: Instant::now(), length, raft: node.raft_metrics() };
     loop {
         tokio::select! {
             biased;
@@ -137,12 +131,12 @@ pub(super) async fn note_signals(node: &Node) {
             }
             Some(()) = resumed.recv() => {
                 let pause = stall.take().filter(is_recent).unwrap_or_else(|| sample(Duration::ZERO));
-                node.note_absence_after(pause.log_end, pause.term, EventDetails::Resumed);
+                node.note_absence_as_of(&pause.raft, EventDetails::Resumed);
             }
             Ok(()) = is_isolated.changed() => if *is_isolated.borrow_and_update() {
                 node.events.note(node.status().term, EventDetails::Isolated);
             } else {
-                node.note_absence(node.status().term, EventDetails::Healed);
+                node.note_absence(EventDetails::Healed);
             },
         }
     }

@@ -70,7 +70,7 @@ async fn run_ticks(node: &Node) -> ! {
                 || (had_quorum && leaderless_ticks < QUORUM_TICKS)
         };
         match (std::mem::replace(&mut had_quorum, has_quorum), has_quorum) {
-            (true, false) => node.note_absence(report.current_term, EventDetails::QuorumLost),
+            (true, false) => node.note_absence(EventDetails::QuorumLost),
             (false, true) => node.events.note(report.current_term, EventDetails::QuorumBack),
             _ => {}
         }

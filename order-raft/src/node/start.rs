@@ -9,7 +9,7 @@ use std::{
 use anyhow::{Context, Result, bail};
 use bazaar_protocol::{config::ClusterConfig, status::events::EventDetails};
 use bazaar_runtime::{Clock, Tls, storage::data_dir::CLUSTER_ID_FILE};
-use openraft::{Config, RaftLogReader, SnapshotPolicy};
+use openraft::{Config, SnapshotPolicy, async_runtime::watch::WatchReceiver};
 use parking_lot::Mutex;
 use tokio::{
     net::TcpListener,
@@ -30,7 +30,7 @@ use crate::{
     proposer,
     raft::{
         events::{Events, OnEvent},
-        log_store::LogStore,
+        log_store::{LogStore, view::recorded_log},
     },
     state_machine::{
         ReplicatedState,
@@ -77,8 +77,6 @@ pub(crate) async fn start(
     let cluster_id = identity.cluster_id.clone().context("the replica has no cluster id")?;
     let raft_id = identity.raft_id();
     let is_new = bootstrap::begin_log(&mut log, &identity, &config).await.context("cannot bootstrap the cluster")?;
-    // Raft's metrics show term 0 until its task has run for the first time.
-    let stored_term = log.read_vote().await?.map_or(0, |vote| vote.leader_id.term);
     let events = Arc::new(Events::open(data));
     let noted = Arc::clone(&events);
     let on_event: OnEvent = Arc::new(move |term, event| noted.note(term, event));
@@ -92,6 +90,11 @@ pub(crate) async fn start(
         openraft::Raft::new(raft_id, raft_config, network.clone(), raft_log, StateMachine::new(Arc::clone(&state)))
             .await
             .context("cannot start Raft")?;
+    // Raft's metrics are empty until its task has run. Wait for that, or the stored snapshot, leader and members would
+    // be recorded as events.
+    raft.with_raft_state(|_| ()).await.context("cannot start Raft")?;
+    let metrics = raft.metrics();
+    events.record_logs(move || recorded_log(&metrics.borrow_watched()));
     // The members are read only after Raft has started. After a crash, Raft first replays the newest entries, and the
     // membership may be in one of them.
     peers.ports.load(state.summary().position.membership.nodes(), &config);
@@ -129,7 +132,7 @@ pub(crate) async fn start(
         claims: ClusterClaims::default(),
         changing_members: tokio::sync::Mutex::new(()),
     });
-    node.note_absence(stored_term, EventDetails::Started { starts: identity.starts });
+    node.note_absence(EventDetails::Started { starts: identity.starts });
     let granter = Arc::clone(&node);
     let leader = Arc::clone(&node);
     let publish = PublishTask {

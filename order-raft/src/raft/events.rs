@@ -7,7 +7,7 @@ use std::{
     io::{self, BufRead, BufReader, Write},
     path::{Path, PathBuf},
     sync::{
-        Arc,
+        Arc, OnceLock,
         mpsc::{Receiver, Sender, SyncSender, channel, sync_channel},
     },
     time::{Duration, SystemTime, UNIX_EPOCH},
@@ -15,7 +15,10 @@ use std::{
 
 use bazaar_protocol::{
     api::Role,
-    status::events::{EventDetails, RaftEvent},
+    status::{
+        events::{EventDetails, RaftEvent},
+        raft_view::RecordedLog,
+    },
 };
 use bazaar_runtime::storage::data_dir::write_durably;
 use parking_lot::Mutex;
@@ -38,8 +41,9 @@ pub type OnEvent = Arc<dyn Fn(u64, EventDetails) + Send + Sync>;
 
 /// The newest events of this replica, in memory and in a file. A problem with the file never stops the replica; it only
 /// shortens the history after a restart.
-#[derive(Debug)]
 pub struct Events {
+    /// Describes the current log. It is set once Raft runs.
+    log_source: OnceLock<Box<dyn Fn() -> RecordedLog + Send + Sync>>,
     ring: Mutex<VecDeque<RaftEvent>>,
     /// The queue to the thread that writes the file. `None` only during drop.
     writer: Option<SyncSender<RaftEvent>>,
@@ -64,13 +68,25 @@ impl Events {
         if let Err(error) = thread.spawn(move || file.run(&unwritten, writing)) {
             tracing::warn!(%error, "cannot start the event writer thread");
         }
-        Self { ring: Mutex::new(ring), writer: Some(writer), written: Mutex::new(written) }
+        Self { log_source: OnceLock::new(), ring: Mutex::new(ring), writer: Some(writer), written: Mutex::new(written) }
+    }
+
+    /// From now on, records the log that `source` describes with each event that should have one.
+    pub fn record_logs(&self, source: impl Fn() -> RecordedLog + Send + Sync + 'static) {
+        self.log_source.get_or_init(|| Box::new(source));
     }
 
     /// Records an event and logs it.
     pub fn note(&self, term: u64, details: EventDetails) {
+        let log = self.log_source.get().filter(|_| details.has_log()).map(|source| source());
+        self.note_with_log(term, details, log);
+    }
+
+    /// Like [`Self::note`], for an event whose `log` was sampled earlier.
+    pub fn note_with_log(&self, term: u64, details: EventDetails, log: Option<RecordedLog>) {
         let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let event = RaftEvent::new(u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX), term, details);
+        let unix_ms = u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX);
+        let event = RaftEvent { log, ..RaftEvent::new(unix_ms, term, details) };
         tracing::info!(term, "{}", event.what);
         push(&mut self.ring.lock(), event.clone());
         let is_lost = self.writer.as_ref().is_none_or(|writer| writer.try_send(event).is_err());
@@ -202,7 +218,8 @@ fn role_change(before: &ReplicaStatus, after: &ReplicaStatus) -> Option<EventDet
         // The replica is still a candidate, but in a new term: its last election failed and it started another.
         return Some(EventDetails::StoodForElection);
     }
-    if before.leader != leader && after.role != Role::Leader {
+    let is_reelected = leader.is_some() && before.term != after.term;
+    if (before.leader != leader || is_reelected) && after.role != Role::Leader {
         return Some(EventDetails::LeaderChanged { leader });
     }
     None

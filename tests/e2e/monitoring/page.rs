@@ -43,9 +43,7 @@ impl Fixture {
     }
 
     async fn wait_healthy(&self) -> Result<()> {
-        self.browser.wait_for("the cluster is healthy", "!!document.querySelector('#banner.healthy')").await?;
-        let agree = "document.querySelector('#log').innerText.includes('3 of 3 replicas agree')";
-        self.browser.wait_for("all digests are equal", agree).await
+        self.browser.wait_for("the cluster is healthy", "!!document.querySelector('#banner.healthy')").await
     }
 
     /// Checks that the page does not scroll horizontally.

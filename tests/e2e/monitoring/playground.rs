@@ -132,6 +132,7 @@ async fn a_playground_replays_an_election_and_both_kinds_of_catch_up() -> Result
     page.set_appearance(README_WIDTH, "light").await?;
     playground.start_trading().await?;
     playground.film(1, 5).await?;
+    let killed = playground.local.prepared.leader().await?;
     // The failover is faster than the page's slow trades, so only a continuous load is sure to be interrupted.
     let load = async {
         for number in 0_u64..100_000 {
@@ -155,14 +156,22 @@ async fn a_playground_replays_an_election_and_both_kinds_of_catch_up() -> Result
     playground.film(3, 7).await?;
     playground.check_single_screen().await?;
     page.click("#slow-trades").await?;
+    let successor = playground.local.prepared.leader().await?;
+    let term = playground.local.prepared.health(successor).await?.term;
     let steps = [
         ("asked for votes", "RequestVote"),
         ("voted for", "vote granted"),
         ("confirms that", "Health checks"),
         ("by replaying", "log entries"),
     ];
+    let has_new_term = |replica| {
+        format!("!!document.querySelector('#replay-log [data-replica=\"{replica}\"] [title*=\"term {term},\"]')")
+    };
     for (scene, (text, label)) in (4..).zip(steps) {
         playground.replay(text, label).await?;
+        let shown = page.eval(&format!("[{}, {}]", has_new_term(successor), has_new_term(killed))).await?;
+        let expected = json!([!text.contains("vote"), text == "by replaying"]);
+        ensure!(shown == expected, "at '{text}', the logs of the new and the old leader have term {term}: {shown}");
         playground.film(scene, 5).await?;
     }
     page.click("#replay-end").await?;
@@ -205,7 +214,7 @@ async fn a_playground_isolates_and_pauses_the_selected_process() -> Result<()> {
     ensure!(page.eval("!!document.querySelector('#log .cell.conflicting')").await? == true, "the logs have moved");
     page.click("#hold").await?;
     page.wait_for("the entry is overwritten", "!document.querySelector('#log .cell.conflicting')").await?;
-    page.wait_for("its place is marked", "!!document.querySelector('td.overwritten .committed')").await?;
+    page.wait_for("its place is marked", "!!document.querySelector('#part-log td.overwritten .committed')").await?;
     page.wait_for_text("#entry", "This overwrote the entry of term").await?;
 
     for (process, running) in [("1", "kill pause restart isolate"), ("catalog", "kill pause restart")] {
@@ -266,6 +275,31 @@ async fn an_open_page_agrees_with_the_cluster_after_every_command() -> Result<()
     after("cluster start", &REPLICAS, None).await?;
     page.wait_for_text("#failovers", "No failover yet").await?;
     ensure!(page.eval("document.querySelector('#entry').innerText").await? == "", "an entry has survived the reset");
+    check_console(page).await
+}
+
+#[tokio::test]
+#[cfg_attr(not(feature = "browser"), ignore = "needs a browser")]
+async fn the_page_suggests_the_cure_for_faults_from_a_terminal() -> Result<()> {
+    let Playground { page, local, .. } = &Playground::start().await?;
+    let suggests = async |verb: &str, id: u64| {
+        let button = format!("#controls[data-process='{id}'] .primary[data-verb={verb}]");
+        page.wait_for(&format!("the page suggests to {verb} {id}"), &format!("!!document.querySelector({button:?})"))
+            .await
+    };
+    let (leader, followers) = local.prepared.leader_and_followers().await?;
+    suggests("kill", leader).await?;
+    local.succeeds(&["kill", &leader.to_string()])?;
+    suggests("restart", leader).await?;
+    page.wait_for_text("div.failover .figures", "Election").await?;
+    page.wait_for_text("#experiments[open] .done", "Elect a new leader").await?;
+    ensure!(page.eval("document.querySelector('#replay-next').checkVisibility()").await? == false);
+
+    local.succeeds(&["pause", &followers[0].to_string()])?;
+    page.wait_for_text("#outage", "No quorum since").await?;
+    local.succeeds(&["restart", &leader.to_string()])?;
+    suggests("resume", followers[0]).await?;
+    page.wait_for("the outage is over", "!document.querySelector('#outage')").await?;
     check_console(page).await
 }
 

@@ -8,7 +8,7 @@ use bazaar_protocol::{
     status::failover::{CatchUp, Failover, History, Step, UnixMs},
 };
 use futures::future::join_all;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::{
     admin::Replica,
@@ -19,6 +19,8 @@ use crate::output::{exit::Failure, hint, terminal::print_note};
 /// How long a command waits for a rejoining replica. The catch-up continues after the timeout.
 const TIMEOUT: Duration = Duration::from_secs(60);
 const PROGRESS_EVERY: Duration = Duration::from_secs(2);
+/// How long a new member may take to record its catch-up after its promotion.
+const RECORD_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Waits until replica `id`, which rejoined at `since`, has caught up. Returns its steps, including any election it
 /// triggered. `running` are the replicas that can respond, out of `voters` configured ones.
@@ -53,6 +55,19 @@ pub async fn wait(id: ReplicaId, running: &[Replica], voters: usize, since: Unix
         }
         sleep(5 * POLL_INTERVAL).await;
     }
+}
+
+/// Returns the steps with which a new member caught up, or none if it does not report them within a few seconds.
+pub async fn of_new_member(member: &Replica) -> Vec<Step> {
+    let recorded = async {
+        loop {
+            if let Some(catch_up) = CatchUp::all(&History::of(&member.raft().await)).pop() {
+                return catch_up.own_steps().cloned().collect();
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    timeout(RECORD_TIMEOUT, recorded).await.unwrap_or_default()
 }
 
 /// Whether one of the `running` replicas is a leader whose membership excludes replica `id`.

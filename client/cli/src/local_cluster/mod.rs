@@ -405,18 +405,14 @@ impl LocalCluster {
                 process.pause().await?;
                 Ok(format!("paused {name} (pid {})", process.pid))
             }
-            (Verb::Resume, Some(process)) => {
-                has_returned = process.is_paused()?;
-                // Send SIGCONT even if the process seems to be running: the SIGSTOP of an interrupted `pause` may not
-                // have taken effect yet.
+            (Verb::Resume, Some(process)) if process.is_paused()? => {
                 process.resume().await?;
                 self.directory.forget_leader(name);
-                Ok(if has_returned {
-                    format!("resumed {name} (pid {})", process.pid)
-                } else {
-                    format!("{name} is not paused; nothing changed")
-                })
+                has_returned = true;
+                Ok(format!("resumed {name} (pid {})", process.pid))
             }
+            // Send no SIGCONT, or the replica would record a pause that never happened.
+            (Verb::Resume, Some(_)) => Ok(format!("{name} is not paused; nothing changed")),
         };
         let returned = Vec::from_iter(name.replica().filter(|_| has_returned));
         Ok(Outcome { message: message?, at, returned })

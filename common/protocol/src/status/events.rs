@@ -2,7 +2,7 @@
 
 use std::{fmt, time::Duration};
 
-use crate::LogPosition;
+use crate::{LogPosition, status::raft_view::RecordedLog};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -22,6 +22,9 @@ pub struct RaftEvent {
     /// The event in machine-readable form.
     #[serde(default)]
     pub details: EventDetails,
+    /// The replica's log at that time, for the steps of an election or a catch-up.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub log: Option<RecordedLog>,
 }
 
 /// What happened.
@@ -215,7 +218,7 @@ impl fmt::Display for Refusal {
 impl RaftEvent {
     /// Creates an event, deriving its description and category from `details`.
     pub fn new(unix_ms: u64, term: u64, details: EventDetails) -> Self {
-        Self { unix_ms, term, kind: details.kind().into(), what: details.to_string(), details }
+        Self { unix_ms, term, kind: details.kind().into(), what: details.to_string(), details, log: None }
     }
 
     /// Whether the replica came back from a crash, a stop, a pause or a partition.
@@ -230,6 +233,30 @@ impl RaftEvent {
 }
 
 impl EventDetails {
+    /// Whether the replica's log is recorded with this event. A replica records that it has stepped down only after the
+    /// new leader may have changed its log, so that event has none.
+    pub fn has_log(&self) -> bool {
+        matches!(
+            self,
+            Self::Started { .. }
+                | Self::Resumed
+                | Self::Isolated
+                | Self::Healed
+                | Self::QuorumLost
+                | Self::LeaderLost { .. }
+                | Self::Transferring { .. }
+                | Self::StoodForElection
+                | Self::Voted { is_pre_vote: false, .. }
+                | Self::VoteRefused { is_pre_vote: false, .. }
+                | Self::Elected
+                | Self::Ready
+                | Self::FoundByFrontend { .. }
+                | Self::Truncated { .. }
+                | Self::SnapshotSent { .. }
+                | Self::CaughtUp { .. }
+        )
+    }
+
     /// The category of this event, as in the `kind` field of `RaftEvent`.
     fn kind(&self) -> &'static str {
         match self {

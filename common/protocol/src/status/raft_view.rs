@@ -1,5 +1,7 @@
 //! The Raft state and the log of a replica as JSON.
 
+use std::collections::BTreeMap;
+
 use bazaar_shop::values::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -112,6 +114,49 @@ impl LogView {
             (None, Some(purged)) if purged.term < entry.term => Some(EntryState::Conflicting),
             (None, _) => Some(EntryState::Unknown),
         }
+    }
+}
+
+/// A replica's log at the time of an event.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct RecordedLog {
+    /// Index of the last entry; absent if the log was empty.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last: Option<u64>,
+    /// The last entry that the replica knew to be committed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub committed: Option<LogPosition>,
+    /// The last purged entry. Absent if there was none, or if `terms` does not go back that far.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub purged: Option<LogPosition>,
+    /// The first retained entry of each of the newest terms, oldest first.
+    pub terms: Vec<LogPosition>,
+    /// On a leader: the last index that each other replica had acknowledged, by its id.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schema(value_type = BTreeMap<String, u64>)]
+    pub matched: BTreeMap<ReplicaId, u64>,
+}
+
+impl RecordedLog {
+    /// A replica keeps a thousand events, so each one describes only this many terms.
+    const TERMS_MAX: usize = 6;
+
+    /// Records the end of `log`, and how much of it the followers have.
+    pub fn new(log: LogView, matched: BTreeMap<ReplicaId, u64>) -> Self {
+        let LogView { last, committed, mut purged, mut terms, .. } = log;
+        if terms.len() > Self::TERMS_MAX {
+            terms.drain(..terms.len() - Self::TERMS_MAX);
+            // The omitted entries must not be mistaken for purged ones.
+            purged = None;
+        }
+        Self { last, committed, purged, terms, matched }
+    }
+
+    /// The recorded part of the log.
+    pub fn view(&self) -> LogView {
+        let Self { last, committed, purged, .. } = *self;
+        let first = self.terms.first().map(|first| first.index);
+        LogView { first, last, committed, applied: None, purged, terms: self.terms.clone() }
     }
 }
 
@@ -313,5 +358,16 @@ mod tests {
         let follower = LogView { committed: Some(at(1, 6)), ..leader() };
         assert_eq!(EntryState::of(at(3, 9), [&follower]), EntryState::Uncommitted);
         assert_eq!(EntryState::of(at(3, 9), [&follower, &leader()]), EntryState::Committed);
+    }
+
+    #[test]
+    fn a_record_of_many_terms_claims_nothing_about_the_oldest() {
+        assert_eq!(RecordedLog::new(leader(), BTreeMap::new()).view(), leader());
+        let log = LogView { terms: (5..=12).map(|at| LogPosition { term: at, index: at }).collect(), ..leader() };
+        let recorded = RecordedLog::new(log, BTreeMap::new()).view();
+        assert_eq!(
+            [5, 7].map(|it| EntryState::of(at(it, it), [&recorded])),
+            [EntryState::Unknown, EntryState::Committed]
+        );
     }
 }

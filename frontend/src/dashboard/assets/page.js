@@ -68,8 +68,9 @@ function showPart(name, markup) {
   if (name === "cluster") showControls();
   if (name === "failovers") {
     showReplay();
+    showExperiments();
     // A very long story scrolls. Its newest step stays in view, unless the user is reading another one.
-    if (!replay && !document.querySelector(".failover[open]")) scrollToStep(stepsOf().at(-1));
+    if (!replay && !document.querySelector(".failover[open]")) scrollToStep(byId("outage") ?? stepsOf().at(-1));
   }
 }
 
@@ -174,7 +175,7 @@ function moveSelection(event) {
   column?.querySelector("a").focus();
 }
 
-// --- The replay. Each step of a failover comes with its picture, which replaces the live one. ---
+// --- The replay. Each step of a failover comes with its picture and its logs, which replace the live ones. ---
 
 const STEP_MS = 3000;
 
@@ -182,9 +183,11 @@ const STEP_MS = 3000;
 let replay;
 let player;
 
-const stepsOf = (key) => [
-  ...document.querySelectorAll(key ? `.failover[data-key="${key}"] .step` : "div.failover .step"),
-];
+// Without a key, these are the steps of the newest story.
+function stepsOf(key) {
+  const story = document.querySelector(key ? `.failover[data-key="${key}"]` : ".failover");
+  return story ? [...story.querySelectorAll(".step")] : [];
+}
 
 // This runs after each update of the list too, which removes what is set here.
 function showReplay() {
@@ -198,10 +201,7 @@ function showReplay() {
     const stop = list.querySelector("[aria-current]") ?? list.querySelector(".step");
     for (const other of list.querySelectorAll(".step")) other.tabIndex = other === stop ? 0 : -1;
   }
-  const isEmpty = stepsOf().length === 0;
-  // The first story needs the space that the suggestions occupy. After that, they stay as the user leaves them.
-  if (isEmpty !== byId("replay-controls").hidden) byId("experiments")?.toggleAttribute("open", isEmpty);
-  byId("replay-controls").hidden = isEmpty;
+  byId("replay-controls").hidden = stepsOf().length === 0;
   byId("replay-play").textContent = player ? "Pause" : step ? "Play" : "Replay";
   byId("cluster-view").classList.toggle("replaying", Boolean(step));
   byId("replay").hidden = !step;
@@ -215,7 +215,8 @@ function showReplay() {
   step.closest("details")?.setAttribute("open", "");
   const [badge, picture] = byId("replay").children;
   badge.textContent = `Replay: step ${replay.number + 1} of ${steps.length}`;
-  show(picture, { markup: frame.innerHTML });
+  show(picture, { markup: frame.firstElementChild.innerHTML });
+  show(byId("replay-log").lastElementChild, { markup: frame.lastElementChild.innerHTML });
 }
 
 // Scrolls only the list, so that the picture stays where it is.
@@ -257,7 +258,7 @@ function togglePlay() {
 }
 
 function endReplay() {
-  if (document.activeElement === byId("replay-end")) byId("replay-play").focus();
+  if (document.activeElement.closest("#replay-controls")) byId("replay-play").focus();
   replay = undefined;
   showReplay();
 }
@@ -272,6 +273,14 @@ function handleReplayKey(event) {
 }
 
 // --- The playground. ---
+
+// Ticks off the experiments that the stories show. A tick stays when its story drops off the list.
+function showExperiments() {
+  const pending = [...document.querySelectorAll("[data-experiment]:not(.done)")];
+  const done = pending.filter((item) => document.querySelector(`[data-completes~="${item.dataset.experiment}"]`));
+  for (const item of done) item.classList.add("done");
+  if (done.length > 0 && done.length === pending.length) byId("experiments").open = false;
+}
 
 // A leader that is cut off is replaced after 350 ms. At this pace, a trade reaches it before that.
 const TRADE_EVERY_MS = 200;
@@ -321,30 +330,49 @@ async function tradeUntilDecided(body, isWanted) {
 // A restart may take a minute.
 const CONTROL_TIMEOUT_MS = 90_000;
 
-// The process that the buttons act on. Until the user selects one or presses a button, that is the leader.
+// The process that the user has selected, or has last pressed a button for.
 let chosenProcess;
+// The names of the processes that were down, paused or isolated at the last update.
+let knownFaults = "";
+// Set while the result of a button is shown.
 let resultTimer;
 // The frontend runs one command at a time.
 let isBusy = false;
 
+const verbsOf = (node) => node.dataset.verbs.split(" ");
+const nameOf = (node) => node.querySelector(".name").textContent;
+
+// The command that ends the fault of a process; undefined if it has none.
+function cureOf(node) {
+  const verbs = verbsOf(node);
+  return verbs.includes("kill") ? ["resume", "heal"].find((verb) => verbs.includes(verb)) : "restart";
+}
+
+// The step that makes sense now: end a fault, or else cause the first one.
+function suggestion(faulty, leader) {
+  if (faulty) return `Press ${cureOf(faulty).replace(/^./, (it) => it.toUpperCase())} on ${nameOf(faulty)} to bring it back.`;
+  return leader ? "Kill the leader to see an election, or select another process in the diagram." : "";
+}
+
 // This runs after each update of the diagram too, which removes what is set here.
 function showControls() {
   const nodes = [...document.querySelectorAll(".playground.may-trade #part-cluster [data-verbs]")];
-  const current =
-    nodes.find((node) => node.dataset.node === chosenProcess) ??
-    nodes.find((node) => node.matches(".leader")) ??
-    nodes[0];
+  const isChosen = (node) => node.dataset.node === chosenProcess;
+  const faulty = nodes.filter(cureOf);
+  // When faults come or go, for example from a terminal, the selection moves to a process that needs help.
+  const faults = faulty.map(nameOf).join();
+  if (faults && faults !== knownFaults && !faulty.some(isChosen)) chosenProcess = undefined;
+  knownFaults = faults;
+  const leader = nodes.find((node) => node.matches(".leader"));
+  const current = nodes.find(isChosen) ?? faulty[0] ?? leader ?? nodes[0];
   if (!current) return;
   for (const node of nodes) node.ariaPressed = String(node === current);
-  const verbs = current.dataset.verbs.split(" ");
-  // The button that ends a fault stands out. Without a fault, that of the first experiment does.
-  const primary = ["resume", "heal", "kill", "restart"].find((verb) => verbs.includes(verb));
-  const button = (verb) => {
-    const look = verb === primary && (verb !== "kill" || current.matches(".leader")) && "primary";
-    return html`<button class="${look}" data-key="${verb}" data-verb="${verb}">${verb}</button>`;
-  };
+  if (!isBusy && !resultTimer) show(byId("playground-result"), html`${suggestion(faulty.find(isChosen) ?? faulty[0], leader)}`);
+  const primary = current === leader && !faults ? "kill" : cureOf(current);
+  const button = (verb) =>
+    html`<button class="${verb === primary && "primary"}" data-key="${verb}" data-verb="${verb}">${verb}</button>`;
   byId("controls").dataset.process = current.dataset.node;
-  show(byId("controls"), html`<span>${current.querySelector(".name").textContent}</span>${verbs.map(button)}`);
+  show(byId("controls"), html`<span>${nameOf(current)}</span>${verbsOf(current).map(button)}`);
   for (const other of document.querySelectorAll("[data-verb]")) other.ariaDisabled = isBusy ? "true" : null;
 }
 
@@ -377,8 +405,9 @@ async function control(verb, name) {
   output.textContent = error ? error.message : lines.join("; ");
   // The next command may come from a terminal, and would make this result stale.
   resultTimer = setTimeout(() => {
-    output.textContent = "";
+    resultTimer = undefined;
     output.classList.remove("bad");
+    showControls();
   }, RESULT_SHOWN_MS);
 }
 

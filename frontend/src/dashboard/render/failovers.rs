@@ -1,4 +1,4 @@
-//! The failovers and catch-ups, each as a replay: a list of steps, with a picture of the processes for each step.
+//! The failovers and catch-ups, each as a replay: a list of steps, each with a picture of the processes and logs.
 //!
 //! The page's script only chooses which of these pictures is shown. A picture reflects only the steps so far, so a
 //! process that has recorded nothing appears without a state.
@@ -9,18 +9,22 @@ use bazaar_protocol::{
     ReplicaId,
     status::{
         events::{CaughtUp, CheckResult, HealthCheck},
-        failover::{Action, CatchUp, Failover, Step, UnixMs},
+        failover::{Action, CatchUp, Failover, History, Step, UnixMs},
+        health::Blocker,
     },
 };
 use maud::{Markup, html};
 
 use super::{
+    log::{Table, columns},
     picture::{Kind, Look, Message, Node, Picture},
     text::{clock, grouped, ms},
 };
 use crate::dashboard::{
-    history::STORIES_MAX,
+    history::{STORIES_MAX, history, quorum_lost_at},
+    lanes::Lanes,
     model::{ObservedFailover, ObservedOutage, View},
+    past_logs,
 };
 
 /// A failover or a catch-up, ready to be listed.
@@ -31,10 +35,12 @@ struct Story {
     ended: UnixMs,
     title: String,
     figures: Markup,
+    /// The experiments of "Things to try" that this story completes.
+    experiments: Vec<&'static str>,
     frames: Vec<Markup>,
 }
 
-/// Renders the last failovers and catch-ups: the newest in full, and the older ones collapsed.
+/// Renders the current outage, if any, and the last failovers and catch-ups. All but the first of these are collapsed.
 pub(super) fn list(view: &View) -> Markup {
     // These replicas' newest events are unknown. The last old leader has missed the election anyway.
     let old_leader = view.failovers.first().map(|newest| newest.failover.old_leader);
@@ -43,66 +49,98 @@ pub(super) fn list(view: &View) -> Markup {
         html! { p.note { "Replica " (replica.id) " does not respond, so its events may be missing here." } }
     });
     let replicas: Vec<ReplicaId> = view.replicas.iter().map(|replica| replica.id).collect();
-    let mut stories: Vec<Story> = view.failovers.iter().map(|observed| failover_story(observed, &replicas)).collect();
-    stories.extend(view.catch_ups.iter().filter_map(|catch_up| catch_up_story(catch_up, &replicas)));
+    let history = history(&view.replicas);
+    let mut stories: Vec<Story> = view.failovers.iter().map(|it| failover_story(it, &replicas, &history)).collect();
+    stories.extend(view.catch_ups.iter().filter_map(|it| catch_up_story(it, &replicas, &history)));
     stories.sort_by(|one, other| other.ended.total_cmp(&one.ended));
-    stories.truncate(STORIES_MAX);
-    let Some((newest, older)) = stories.split_first() else {
-        return caveat.unwrap_or_else(|| {
-            html! {
-                p.empty { "No failover yet" }
-                p { "When the leader fails, the other replicas elect a new one. You can then replay that election here, step by step." }
-            }
-        });
-    };
+    let mut stories = stories.iter().take(STORIES_MAX);
     let key = |story: &Story| format!("{} {}", story.at, story.title);
     let title = |story: &Story| html! { (story.title) " " time { (&clock(story.at)[..8]) } };
     let body = |story: &Story| {
         html! {
-            dl.figures { (story.figures) }
+            dl.figures data-completes=(story.experiments.join(" ")) { (story.figures) }
             ol.steps aria-label="Steps, with their times since the first one that was recorded" { @for frame in &story.frames { (frame) } }
         }
     };
     html! {
-        div.failover data-key=(key(newest)) { p.title { (title(newest)) } (body(newest)) }
+        @if let Some(outage) = outage(view) {
+            (outage)
+        } @else if let Some(newest) = stories.next() {
+            div.failover data-key=(key(newest)) { p.title { (title(newest)) } (body(newest)) }
+        } @else if caveat.is_none() {
+            p.headline { "No failover yet" }
+            p { "When the leader fails, the other replicas elect a new one. You can then replay that election here, step by step." }
+        }
         @if let Some(caveat) = caveat { (caveat) }
-        @for story in older { details.failover data-key=(key(story)) { summary { (title(story)) } (body(story)) } }
+        @for story in stories { details.failover data-key=(key(story)) { summary { (title(story)) } (body(story)) } }
     }
 }
 
-fn failover_story(ObservedFailover { failover, outage }: &ObservedFailover, replicas: &[ReplicaId]) -> Story {
+/// Describes why the replicas commit nothing at the moment; `None` if they do, or if the cause is not theirs to fix.
+fn outage(view: &View) -> Option<Markup> {
+    let (headline, explanation) = match view.condition.blocker? {
+        Blocker::Quorum | Blocker::Stalled => (
+            "No quorum",
+            "Too few replicas can work together, so no trade is committed and no leader can be elected. \
+             Trading resumes as soon as a majority is back.",
+        ),
+        Blocker::Leader => ("No leader", "A majority is running. Trades wait until it has elected a leader."),
+        Blocker::NotBootstrapped | Blocker::LostCluster | Blocker::NoSpace | Blocker::Frontend => return None,
+    };
+    Some(html! {
+        p #outage .headline { (headline) @if let Some(at) = quorum_lost_at(&view.replicas) { " since " (&clock(at)[..8]) } }
+        p { (explanation) }
+    })
+}
+
+fn failover_story(observed: &ObservedFailover, replicas: &[ReplicaId], history: &History<'_>) -> Story {
+    let ObservedFailover { failover, outage } = observed;
     let Failover { old_leader, old_term, leader, term, elected, steps, .. } = failover;
     let mut picture = before(failover, outage.as_ref(), replicas);
+    let logs = past_logs::of_failover(failover, &picture.replica_ids(), history);
+    let columns = columns(logs.iter().find_map(|lanes| lanes.start_of(*term)), last_index(&logs));
+    let table = |done: usize| Table { lanes: &logs[done], columns: &columns, steps: &steps[..done], is_live: false };
     let mut frames = vec![frame(
         "plain",
         "before",
         &format!("replica {old_leader} led term {old_term}"),
         "A crash or a pause leaves no record, so the times count from its first sign.",
         &picture,
+        &table(0),
     )];
-    for step in steps {
+    for (number, step) in steps.iter().enumerate() {
         advance(&mut picture, step, failover);
-        frames.push(step_frame(step, steps[0].at, &picture));
+        frames.push(step_frame(step, steps[0].at, &picture, &table(number + 1)));
     }
     let figures = html! {
-        (figure("Leader", &format!("{old_leader} → {leader}")))
+        (figure("Election", &format!("{} ms", grouped(failover.election_ms() as u64))))
         @if let Some((begin, end)) = outage.and_then(|outage| outage.gap) { (figure("Trades waited", &duration(end - begin))) }
-        @if outage.is_some_and(|outage| !outage.has_waited) { (figure("No trades were waiting", "–")) }
         @if let Some(result) = caught_up(steps) { (catch_up_figure(result)) }
     };
-    let ended = steps.last().map_or(*elected, |step| step.at);
-    Story { at: *elected, ended, title: format!("Replica {leader} took over in term {term}"), figures, frames }
+    Story {
+        at: *elected,
+        ended: steps.last().map_or(*elected, |step| step.at),
+        title: format!("Replica {leader} took over in term {term}"),
+        figures,
+        experiments: experiments(steps),
+        frames,
+    }
 }
 
-fn catch_up_story(CatchUp { replica, term, steps, .. }: &CatchUp, replicas: &[ReplicaId]) -> Option<Story> {
+fn catch_up_story(catch_up: &CatchUp, replicas: &[ReplicaId], history: &History<'_>) -> Option<Story> {
+    let CatchUp { replica, term, steps, .. } = catch_up;
     let result = caught_up(steps)?;
     let mut picture = blank(replicas.iter().copied().chain([*replica, result.leader]));
     put(&mut picture, result.leader, leader(*term));
     picture.node(*replica)?.is_cut = steps.iter().any(|step| step.action == Action::Healed);
+    let logs = past_logs::of_catch_up(catch_up, &picture.replica_ids(), history);
+    let first_missed = catch_up.own_steps().next()?.log.as_ref().and_then(|log| Some(log.last? + 1));
+    let columns = columns(first_missed, last_index(&logs));
     let mut frames = Vec::new();
-    for step in steps {
+    for (number, step) in steps.iter().enumerate() {
         draw(&mut picture, step, result.leader, *term);
-        frames.push(step_frame(step, steps[0].at, &picture));
+        let table = Table { lanes: &logs[number], columns: &columns, steps: &steps[..=number], is_live: false };
+        frames.push(step_frame(step, steps[0].at, &picture, &table));
     }
     let what =
         if steps.iter().any(|step| step.action == Action::QuorumBack) { "restored the quorum" } else { "caught up" };
@@ -111,8 +149,26 @@ fn catch_up_story(CatchUp { replica, term, steps, .. }: &CatchUp, replicas: &[Re
         ended: steps.last()?.at,
         title: format!("Replica {replica} {what} in term {term}"),
         figures: html! { (catch_up_figure(result)) (figure("Entries replayed", &grouped(result.entries))) },
+        experiments: experiments(steps),
         frames,
     })
+}
+
+/// The highest index at any step. All steps get the same columns, so that an entry stays in its place.
+fn last_index(logs: &[Lanes]) -> u64 {
+    logs.iter().map(Lanes::last).max().unwrap_or(0)
+}
+
+/// The experiments that these `steps` complete, by their names in [`super::experiments`].
+fn experiments(steps: &[Step]) -> Vec<&'static str> {
+    let completed = steps.iter().filter_map(|step| match step.action {
+        Action::Elected { .. } => Some("election"),
+        Action::CaughtUp(CaughtUp { by_snapshot: true, .. }) => Some("snapshot"),
+        Action::CaughtUp(CaughtUp { entries: 1.., .. }) => Some("replay"),
+        Action::Truncated { .. } => Some("overwrite"),
+        _ => None,
+    });
+    completed.collect()
 }
 
 /// The result of the last catch-up among `steps`.
@@ -134,22 +190,22 @@ fn duration(millis: f64) -> String {
 }
 
 /// Renders a recorded step of a story that `began` at that time.
-fn step_frame(step: &Step, began: UnixMs, picture: &Picture) -> Markup {
+fn step_frame(step: &Step, began: UnixMs, picture: &Picture, logs: &Table<'_>) -> Markup {
     let class = match step.action {
         Action::Isolated | Action::Noticed { .. } | Action::QuorumLost => "fault",
         Action::Elected { .. } | Action::CaughtUp(_) => "milestone",
         _ => "plain",
     };
     let time = format!("{} ms", grouped((step.at - began).round() as u64));
-    frame(class, &time, &step.to_string(), explanation(&step.action), picture)
+    frame(class, &time, &step.to_string(), explanation(&step.action), picture, logs)
 }
 
-/// Renders one step as a button, with its hidden picture.
-fn frame(class: &str, time: &str, sentence: &str, explanation: &str, picture: &Picture) -> Markup {
+/// Renders one step as a button, with its hidden picture and logs.
+fn frame(class: &str, time: &str, sentence: &str, explanation: &str, picture: &Picture, logs: &Table<'_>) -> Markup {
     html! {
         li class=(class) {
             button.step type="button" tabindex="-1" { time { (time) } " " span { (sentence) } }
-            div.frame hidden data-explanation=(explanation) { (picture.render()) }
+            div.frame hidden data-explanation=(explanation) { div { (picture.render()) } div { (logs.render()) } }
         }
     }
 }
@@ -242,7 +298,7 @@ fn draw(picture: &mut Picture, step: &Step, last_leader: ReplicaId, last_term: u
         }
         Action::Refused { candidate, .. } => send(picture, replica, candidate, Kind::Refusal),
         Action::Elected { term } => put(picture, replica, leader(term)),
-        Action::Restarted => put(picture, replica, Node::new(Look::Waiting, "starting")),
+        Action::Restarted | Action::StartedEmpty => put(picture, replica, Node::new(Look::Waiting, "starting")),
         Action::Resumed => put(picture, replica, Node::new(Look::Waiting, "resumed")),
         Action::SteppedDown { term } => put(picture, replica, follower(term)),
         Action::Truncated { .. } => send(picture, last_leader, replica, Kind::Entries),
@@ -336,6 +392,7 @@ fn explanation(action: &Action) -> &'static str {
         Action::Ready => "Committing an entry of its own term settles all entries that the old leader left behind.",
         Action::Healed => "Messages pass again, and each one carries the term of its sender.",
         Action::Restarted => "It has its log and its term from the disk, but has missed all that happened since.",
+        Action::StartedEmpty => "It joins as a learner, and gets its vote when it has caught up.",
         Action::SteppedDown { .. } => {
             "A replica that sees a higher term knows that its own time as the leader is over."
         }
@@ -416,13 +473,20 @@ mod tests {
     }
 
     #[test]
-    fn only_observed_failovers_have_measurements() {
-        assert!(!shown(observed(&[])).contains("Trades waited"));
+    fn every_failover_shows_its_election_time_and_only_an_observed_one_the_pause_of_trades() {
+        let html = shown(observed(&[]));
+        assert!(html.contains("Election</dt><dd>5 ms") && !html.contains("Trades waited"), "{html}");
         assert!(shown(observed(&[fixtures::outage()])).contains("Trades waited</dt><dd>24 ms"));
-        for has_waited in [true, false] {
-            let html = shown(observed(&[ObservedOutage { gap: None, has_waited, ..fixtures::outage() }]));
-            assert_eq!(html.contains("No trades were waiting"), !has_waited);
-        }
+    }
+
+    #[test]
+    fn an_outage_takes_the_place_of_the_last_success() {
+        let mut view = View { failovers: observed(&[]), ..fixtures::view() };
+        assert!(list(&view).into_string().starts_with("<div class=\"failover\""));
+        view.condition.blocker = Some(Blocker::Quorum);
+        view.replicas[0].raft.as_mut().unwrap().events.push(RaftEvent::new(61_000, 8, EventDetails::QuorumLost));
+        let html = list(&view).into_string();
+        assert!(html.contains("No quorum since 00:01:01") && !html.contains("<div class=\"failover\""), "{html}");
     }
 
     #[test]

@@ -1,16 +1,15 @@
 //! The logs of all replicas, the page for a single entry, and the event log.
 
 use bazaar_protocol::status::{
-    events::{EventDetails, RaftEvent},
     failover::{Action, Step},
     raft_view::{EntryState, EntryView},
 };
 use maud::{Markup, html};
 use serde_json::Value;
 
-use super::text::{clock, grouped, or_dash};
+use super::text::{clock, grouped};
 use crate::dashboard::{
-    lanes::{Cell, Lane, Lanes},
+    lanes::{self, Cell, Lane, Lanes},
     model::View,
 };
 
@@ -37,97 +36,126 @@ const OVERWRITTEN: Mark = Mark { class: "overwritten", meaning: "was overwritten
 const COMMIT_INDEX: Mark = Mark { class: "commit-index", meaning: "commit index" };
 
 /// One column of the table of logs.
-struct Column {
+pub(super) struct Column {
     /// `None` in the gap between two ranges of indexes.
     index: Option<u64>,
     /// Whether a narrow screen leaves the column out.
     is_optional: bool,
 }
 
+/// The columns for the entries up to `last`, and for those around the index `pinned`.
+pub(super) fn columns(pinned: Option<u64>, last: u64) -> Vec<Column> {
+    let is_near = |index: u64| {
+        pinned.is_some_and(|first| (first..first + 3).contains(&(index + 1))) || (index..index + 3).contains(&last)
+    };
+    let column = |index: Option<u64>| Column { index, is_optional: index.is_some_and(|index| !is_near(index)) };
+    lanes::columns(pinned, last).into_iter().map(column).collect()
+}
+
 /// Renders the Logs section: one row for each replica, with the entries around the last failover and the newest ones.
 pub(super) fn lanes(view: &View) -> Markup {
     let lanes = Lanes::of(&view.replicas);
-    let pinned = view.failovers.first().and_then(|newest| lanes.start_of(newest.failover.term));
-    let column = |index: Option<u64>| {
-        let is_near = |index: u64| {
-            pinned.is_some_and(|first| (first..first + 3).contains(&(index + 1)))
-                || (index..index + 3).contains(&lanes.last())
+    let newest = view.failovers.first().map(|observed| &observed.failover);
+    let columns = columns(newest.and_then(|failover| lanes.start_of(failover.term)), lanes.last());
+    let steps = newest.map_or(&[][..], |failover| &failover.steps);
+    html! {
+        p { @if let Some(index) = lanes.committed() { "Committed up to entry " (grouped(index)) "." } }
+        (Table { lanes: &lanes, columns: &columns, steps, is_live: true }.render())
+    }
+}
+
+/// The logs of all replicas at one moment.
+pub(super) struct Table<'a> {
+    pub(super) lanes: &'a Lanes,
+    pub(super) columns: &'a [Column],
+    /// The steps that have led to this moment. They tell which entries were overwritten.
+    pub(super) steps: &'a [Step],
+    /// False in a replay, whose entries may no longer exist.
+    pub(super) is_live: bool,
+}
+
+impl Table<'_> {
+    /// Renders the table, and a legend of the marks in it.
+    pub(super) fn render(&self) -> Markup {
+        let mut drawn = Vec::new();
+        let is_wide = self.indexes().any(|index| index >= WIDE_INDEX_MIN);
+        html! {
+            table.logs.sparse[is_wide] aria-label="The newest entries of each log, and those around the failover" {
+                thead { tr {
+                    th scope="col" { "index" }
+                    @for Column { index, is_optional } in self.columns {
+                        th.optional[*is_optional] scope="col" { @match index { Some(index) => { span { (index) } } None => "…" } }
+                    }
+                } }
+                tbody { @for lane in &self.lanes.rows { (self.row(lane, &mut drawn)) } }
+            }
+            ul.legend aria-label="States of entries" {
+                li { "Each entry shows its term." }
+                @for mark in [COMMITTED, UNCOMMITTED, CONFLICTING, OVERWRITTEN, UNKNOWN, PURGED, COMMIT_INDEX] {
+                    @if drawn.contains(&mark) { li { span class={ "sample " (mark.class) } { } (mark.meaning) } }
+                }
+            }
+        }
+    }
+
+    fn indexes(&self) -> impl DoubleEndedIterator<Item = u64> {
+        self.columns.iter().filter_map(|column| column.index)
+    }
+
+    /// Renders the row of one replica: its name and its entries. Adds the marks that it uses to `drawn`.
+    fn row(&self, lane: &Lane, drawn: &mut Vec<Mark>) -> Markup {
+        let has_entry = |index| matches!(self.lanes.cell(lane, index), Cell::Entry { .. });
+        let was_overwritten = |index: u64| {
+            let mut own = self.steps.iter().filter(|step| step.replica == lane.replica);
+            own.any(|step| matches!(step.action, Action::Truncated { first, last } if (first..=last).contains(&index)))
+                && has_entry(index)
         };
-        Column { index, is_optional: index.is_some_and(|index| !is_near(index)) }
-    };
-    let steps = view.failovers.first().map_or(&[][..], |newest| &newest.failover.steps);
-    let columns: Vec<Column> = lanes.columns(pinned).into_iter().map(column).collect();
-    let mut drawn = Vec::new();
-    html! {
-        p {
-            @if let Some(index) = lanes.committed() { "Committed up to entry " (grouped(index)) ". " }
-            (agreement(view))
+        let committed =
+            lane.log.as_ref().filter(|_| lane.is_complete).and_then(|log| log.committed).map(|entry| entry.index);
+        // The Tab key stops only once per row, at its newest entry.
+        let tab_stop = self.indexes().rfind(|index| has_entry(*index));
+        for index in self.indexes() {
+            drawn.extend(mark(self.lanes.cell(lane, index)));
+            drawn.extend(was_overwritten(index).then_some(OVERWRITTEN));
+            drawn.extend((committed == Some(index)).then_some(COMMIT_INDEX));
         }
-        table.logs.sparse[lanes.last() >= WIDE_INDEX_MIN] aria-label="The newest entries of each log, and those around the last failover" {
-            thead { tr {
-                th scope="col" { "index" }
-                @for Column { index, is_optional } in &columns {
-                    th.optional[*is_optional] scope="col" { @match index { Some(index) => { span { (index) } } None => "…" } }
+        let has_entries = lane.log.as_ref().is_some_and(|log| log.last.is_some());
+        html! {
+            tr.lane[self.is_live].stale[!lane.is_complete] data-replica=(lane.replica) {
+                th scope="row" {
+                    "replica " (lane.replica) " "
+                    small { @match (committed, lane.is_complete, has_entries) {
+                        (Some(index), ..) => { "commit index " (grouped(index)) }
+                        (None, true, true) => "commit index –",
+                        (None, true, false) => "no data",
+                        (None, false, true) => "last known log",
+                        (None, false, false) => "log unknown",
+                    } }
                 }
-            } }
-            tbody { @for lane in &lanes.rows { (row(&lanes, lane, &columns, steps, &mut drawn)) } }
-        }
-        ul.legend aria-label="States of entries" {
-            li { "Each entry shows its term." }
-            @for mark in [COMMITTED, UNCOMMITTED, CONFLICTING, OVERWRITTEN, UNKNOWN, PURGED, COMMIT_INDEX] {
-                @if drawn.contains(&mark) { li { span class={ "sample " (mark.class) } { } (mark.meaning) } }
-            }
-        }
-    }
-}
-
-/// Says whether the replicas have the same orders, judging by their digests. Empty if there is nothing to compare.
-fn agreement(view: &View) -> Markup {
-    let members = || view.replicas.iter().filter(|replica| !replica.is_removed());
-    let digests: Vec<&String> = members().filter_map(|replica| replica.digest.as_ref()).collect();
-    html! {
-        @if digests.windows(2).any(|pair| pair[0] != pair[1]) {
-            strong.bad { "The replicas' orders differ; run 'bazaar check'." }
-        } @else if digests.len() > 1 && view.digest_number > 0 {
-            (digests.len()) " of " (members().count()) " replicas agree up to order " (grouped(view.digest_number)) "."
-        }
-    }
-}
-
-/// Renders the row of one replica: its name and its entries. `steps` are those of the newest failover. Adds the marks
-/// that it uses to `drawn`, for the legend.
-fn row(lanes: &Lanes<'_>, lane: &Lane<'_>, columns: &[Column], steps: &[Step], drawn: &mut Vec<Mark>) -> Markup {
-    let replica = lane.replica;
-    let was_overwritten = |index: u64| {
-        let mut own = steps.iter().filter(|step| step.replica == replica.id);
-        lanes.cell(lane, index) != Cell::Purged
-            && own
-                .any(|step| matches!(step.action, Action::Truncated { first, last } if (first..=last).contains(&index)))
-    };
-    let committed = replica.current().and_then(|raft| raft.log.committed).map(|entry| entry.index);
-    // The Tab key stops only once per row, at its newest entry.
-    let mut indexes = columns.iter().filter_map(|column| column.index);
-    let tab_stop = indexes.rfind(|index| matches!(lanes.cell(lane, *index), Cell::Entry { .. }));
-    for index in columns.iter().filter_map(|column| column.index) {
-        drawn.extend(mark(lanes.cell(lane, index)));
-        drawn.extend(was_overwritten(index).then_some(OVERWRITTEN));
-        drawn.extend((committed == Some(index)).then_some(COMMIT_INDEX));
-    }
-    html! {
-        tr.lane.stale[!replica.is_current && !replica.is_empty()] data-replica=(replica.id) {
-            th scope="row" {
-                "replica " (replica.id) " "
-                small {
-                    @if replica.is_empty() { "no data" }
-                    @else if replica.is_current { "commit index " (or_dash(committed.map(grouped))) }
-                    @else if replica.raft.is_some() { "last known log" }
-                    @else { "log unknown" }
+                @for Column { index, is_optional } in self.columns {
+                    td.optional[*is_optional].overwritten[index.is_some_and(was_overwritten)].commit-index[index.is_some() && *index == committed] {
+                        @if let Some(index) = *index { (self.cell(lane, index, tab_stop)) }
+                    }
                 }
             }
-            @for Column { index, is_optional } in columns {
-                td.optional[*is_optional].overwritten[index.is_some_and(was_overwritten)].commit-index[index.is_some() && *index == committed] {
-                    @if let Some(index) = *index { (cell(lane, index, lanes.cell(lane, index), tab_stop)) }
-                }
+        }
+    }
+
+    /// Renders one log entry as a box. If the replica can be asked for the entry, the box links to its page.
+    fn cell(&self, lane: &Lane, index: u64, tab_stop: Option<u64>) -> Markup {
+        let cell = self.lanes.cell(lane, index);
+        let Some(Mark { class, meaning }) = mark(cell) else { return html! {} };
+        let Cell::Entry { term, .. } = cell else {
+            return html! { span class={ "cell " (class) } role="img" aria-label=(meaning) { @if cell == Cell::Unknown { "?" } } };
+        };
+        let label = format!("entry {index}, term {term}, {meaning}");
+        let class = format!("cell t{} {class}", term % TERM_SHADES);
+        html! {
+            @if self.is_live && lane.is_complete {
+                a href={ "/ui/log/" (lane.replica) "/" (index) } class=(class) tabindex=(if tab_stop == Some(index) { "0" } else { "-1" })
+                    aria-label=(label) title=(label) { (term) }
+            } @else {
+                span class=(class) role="img" title=(label) { (term) }
             }
         }
     }
@@ -144,46 +172,17 @@ fn mark(cell: Cell) -> Option<Mark> {
     }
 }
 
-/// Renders one log entry as a box. If the replica can be asked for the entry, the box links to its page.
-fn cell(lane: &Lane<'_>, index: u64, cell: Cell, tab_stop: Option<u64>) -> Markup {
-    let Some(Mark { class, meaning }) = mark(cell) else { return html! {} };
-    let Cell::Entry { term, .. } = cell else {
-        return html! { span class={ "cell " (class) } role="img" aria-label=(meaning) { @if cell == Cell::Unknown { "?" } } };
-    };
-    let label = format!("entry {index}, term {term}, {meaning}");
-    let class = format!("cell t{} {class}", term % TERM_SHADES);
-    html! {
-        @if lane.replica.is_current {
-            a href={ "/ui/log/" (lane.replica.id) "/" (index) } class=(class) tabindex=(if tab_stop == Some(index) { "0" } else { "-1" })
-                aria-label=(label) title=(label) { (term) }
-        } @else {
-            span class=(class) role="img" aria-label=(label) title=(label) { (term) }
-        }
-    }
-}
-
-/// Renders the last events of all replicas, one per line.
+/// Renders the last events that Recovery does not show, one per line.
 pub(super) fn events(view: &View) -> Markup {
     html! {
         @for (id, event) in &view.events {
-            p.notable[is_notable(event, view)] data-key={ (event.unix_ms) "-" (id) "-" (event.what) } {
+            p data-key={ (event.unix_ms) "-" (id) "-" (event.what) } {
                 time { (&clock(event.unix_ms as f64)[..8]) }
-                // Term 0 is left out. It only means that a starting replica has not read its term yet.
+                // Term 0 is left out. It only means that a new replica knows no term yet.
                 @if event.term > 0 { " term " (event.term) "," }
                 " replica " (id) ": " (event.what)
             }
         }
-    }
-}
-
-/// Whether an event should stand out. The election at a normal start should not.
-fn is_notable(event: &RaftEvent, view: &View) -> bool {
-    let mut failovers = view.failovers.iter().map(|observed| &observed.failover);
-    match event.details {
-        EventDetails::Truncated { .. } | EventDetails::QuorumLost => true,
-        EventDetails::LeaderLost { .. } => failovers.any(|failover| failover.old_term == event.term),
-        EventDetails::Elected => failovers.any(|failover| failover.term == event.term),
-        _ => false,
     }
 }
 
@@ -244,7 +243,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::dashboard::{fixtures, history::failovers};
+    use crate::dashboard::fixtures;
 
     #[test]
     fn every_lane_has_one_tab_stop_and_a_label_for_each_entry() {
@@ -261,27 +260,6 @@ mod tests {
         assert_eq!(lanes(&view).into_string().matches("sample ").count(), 2);
         view.replicas[2].raft.as_mut().unwrap().log.last = Some(41);
         assert!(lanes(&view).into_string().contains("sample uncommitted"));
-    }
-
-    #[test]
-    fn only_replicas_with_a_digest_can_agree() {
-        let mut view = fixtures::view();
-        view.replicas[0].digest = None;
-        assert_eq!(agreement(&view).into_string(), "2 of 3 replicas agree up to order 38.");
-        view.replicas[1].digest = Some("other".into());
-        assert!(agreement(&view).into_string().contains("orders differ"));
-        view.replicas[1].digest = None;
-        assert_eq!(agreement(&view).into_string(), "");
-    }
-
-    #[test]
-    fn only_the_election_of_a_failover_stands_out_among_the_events() {
-        let mut view = fixtures::view();
-        assert!(!events(&view).into_string().contains("notable"));
-        view.failovers = failovers(&fixtures::after_a_crash(), &[]);
-        view.events.push((2, RaftEvent::new(9_000, 8, EventDetails::Elected)));
-        view.events.push((3, RaftEvent::new(9_900, 8, EventDetails::Truncated { first: 4, last: 4 })));
-        assert_eq!(events(&view).into_string().matches("notable").count(), 2);
     }
 
     #[test]

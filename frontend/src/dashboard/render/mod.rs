@@ -78,10 +78,11 @@ pub(super) fn page(parts: Option<&Parts>, is_playground: bool) -> Markup {
                         button #hold type="button" aria-pressed="false" { "Hold still" }
                     }
                     (part("log"))
+                    div #replay-log { p { "At this step of the replay, as far as they were recorded." } div { } }
                     div #entry aria-live="polite" { }
                 }))
                 // Screen readers announce new events.
-                (section("raft-events", "Events", &html! { div.events role="log" aria-label="Events" tabindex="0" { (part("events")) } }))
+                (section("raft-events", "Other events", &html! { div.events role="log" aria-label="Other events" tabindex="0" { (part("events")) } }))
                 (section("traffic", "Traffic", &part("traffic")))
             }
         }
@@ -160,25 +161,23 @@ fn controls() -> Markup {
     }
 }
 
-/// Renders suggestions for a new cluster. The script collapses them once there is something to replay.
+/// Renders suggestions for a new cluster. The script ticks them off, and collapses the list when all are done.
 fn experiments() -> Markup {
     html! {
         details.local #experiments open { summary { "Things to try" } ol {
-            li { strong { "Elect a new leader" } "Turn on " b { "Trade slowly" } ", and press " b { "Kill" } " on the leader." }
-            li { strong { "Catch up by log replay" } "Press " b { "Restart" } ". The replica gets the entries that it has missed." }
-            li { strong { "Catch up by snapshot" } "Kill a replica while you trade, press " b { "Compact logs" } ", and restart the replica." }
-            li { strong { "Overwrite an entry" } b { "Isolate" } " the leader during trading, and then press " b { "Heal" } "." }
+            li data-experiment="election" { strong { "Elect a new leader" } span { "Turn on " b { "Trade slowly" } ", and press " b { "Kill" } " on the leader." } }
+            li data-experiment="replay" { strong { "Catch up by log replay" } span { "Press " b { "Restart" } " on a killed replica. It gets the entries that it has missed." } }
+            li data-experiment="snapshot" { strong { "Catch up by snapshot" } span { "Kill a replica while you trade, press " b { "Compact logs" } ", and restart the replica." } }
+            li data-experiment="overwrite" { strong { "Overwrite an entry" } span { b { "Isolate" } " the leader during trading, and then press " b { "Heal" } "." } }
         } }
     }
 }
 
-/// Renders the hints for the buttons that kill and isolate processes. The result of a button replaces the second one.
+/// Renders the hints for the buttons that kill and isolate processes. The script fills the second one.
 fn playground() -> Markup {
     html! {
         p.note #playground-hint { "For buttons that kill and isolate replicas, open the full URL that 'bazaar cluster start' prints. With tokens, they need the scope 'trade'." }
-        p.note.local #playground-result role="status" {
-            "Kill the leader to see an election, or select another process in the diagram."
-        }
+        p.note.local #playground-result role="status" { }
     }
 }
 

@@ -110,6 +110,11 @@ impl Picture {
         self.replicas.iter_mut().find(|(id, _)| *id == replica).map(|(_, node)| node)
     }
 
+    /// The replicas in the picture, sorted by id.
+    pub(super) fn replica_ids(&self) -> Vec<ReplicaId> {
+        self.replicas.iter().map(|(id, _)| *id).collect()
+    }
+
     /// Returns exactly one line for each pair of replicas, as the positions of its sender and its receiver.
     fn lines(&self) -> Vec<(usize, usize, Kind)> {
         let mut lines = Vec::new();

@@ -2,7 +2,7 @@
 
 use bazaar_protocol::{
     LogPosition,
-    status::raft_view::{EntryView, LogView},
+    status::raft_view::{EntryView, LogView, RecordedLog},
     text,
 };
 use bazaar_shop::{Command, Operation, codec::DecodeError};
@@ -46,6 +46,13 @@ pub fn log_view(metrics: &RaftMetrics) -> LogView {
         purged: ids.purged().copied().map(position),
         terms,
     }
+}
+
+/// Describes the log for an event.
+pub fn recorded_log(metrics: &RaftMetrics) -> RecordedLog {
+    let followers = metrics.replication.iter().flatten().filter(|(id, _)| **id != metrics.id);
+    let matched = followers.filter_map(|(id, matched)| Some((id.replica, matched.as_ref()?.index)));
+    RecordedLog::new(log_view(metrics), matched.collect())
 }
 
 /// Decodes an entry for display. `committed` is the replica's last committed entry. The caller must read it before it

@@ -13,7 +13,10 @@ use futures::future::join_all;
 use serde::Serialize;
 
 use crate::{
-    api::admin::{Replica, configured, must_be_permitted},
+    api::{
+        admin::{Replica, configured, must_be_permitted},
+        catch_up, election,
+    },
     context::Context,
     output::{
         Report,
@@ -115,13 +118,17 @@ impl Report for Members {
 #[derive(Debug, Serialize)]
 struct Changed {
     done: String,
+    /// How a new member caught up.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    steps: Vec<election::Line>,
     #[serde(flatten)]
     members: Members,
 }
 
 impl Report for Changed {
     fn to_text(&self, colour: bool) -> String {
-        format!("{}\n\n{}", self.done, self.members.to_text(colour))
+        let story = format!("{}\n{}", self.done, election::text(&self.steps));
+        format!("{}\n\n{}", story.trim_end(), self.members.to_text(colour))
     }
 }
 
@@ -134,6 +141,7 @@ pub async fn run(context: &Context, args: MembersArgs) -> Result<()> {
     if !matches!(args.command, MembersCommand::List) {
         context.must_match_url().await?;
     }
+    let print = |changed: Changed| context.printer.print(&changed);
     let (done, members) = match args.command {
         MembersCommand::List => {
             context.printer.print(&listed);
@@ -150,11 +158,11 @@ pub async fn run(context: &Context, args: MembersArgs) -> Result<()> {
                     hint::command(format!("members replace {id}"))
                 );
             }
-            (format!("added replica {id}"), cluster.add(id).await?)
+            return cluster.add(id, "added").await.map(print);
         }
         MembersCommand::Replace { id } => {
             cluster.must_be_joining(id).await?;
-            (format!("replaced replica {id}"), cluster.add(id).await?)
+            return cluster.add(id, "replaced").await.map(print);
         }
         MembersCommand::Transfer { id } => {
             let (_, successor) = cluster.configured(id)?;
@@ -172,7 +180,7 @@ pub async fn run(context: &Context, args: MembersArgs) -> Result<()> {
             (format!("removed replica {id}; stop it, and delete it from the configuration"), members)
         }
     };
-    context.printer.print(&Changed { done, members });
+    print(Changed { done, steps: Vec::new(), members });
     Ok(())
 }
 
@@ -289,9 +297,9 @@ impl Cluster {
         bail!("replica {id} still has its data; to replace it anyway, stop it and empty its data directory first")
     }
 
-    /// Adds a replica as a learner, waits until it has caught up, and promotes it to voter.
-    async fn add(&self, id: ReplicaId) -> Result<Members> {
-        let (config, _) = self.configured(id)?;
+    /// Adds a replica as a learner, waits until it has caught up, and promotes it to voter. `verb` is for the report.
+    async fn add(&self, id: ReplicaId, verb: &str) -> Result<Changed> {
+        let (config, replica) = self.configured(id)?;
         let learner = MemberChange::Add {
             id,
             service: config.service.to_string(),
@@ -300,7 +308,11 @@ impl Cluster {
         };
         self.change(&learner).await?;
         self.wait_caught_up(id).await?;
-        self.change(&MemberChange::Promote { id }).await
+        let members = self.change(&MemberChange::Promote { id }).await?;
+        let steps = catch_up::of_new_member(replica).await;
+        // The replica may run on another machine, so the times count from its first step, by its own clock.
+        let steps = election::lines(&steps, steps.first().map_or(0.0, |first| first.at));
+        Ok(Changed { done: format!("{verb} replica {id}"), steps, members })
     }
 
     /// Waits until the learner `id` has nearly the whole log, and prints its progress. Fails if the learner is blocked

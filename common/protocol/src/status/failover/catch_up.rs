@@ -6,7 +6,7 @@ use crate::{
     status::events::{EventDetails, RaftEvent},
 };
 
-/// One completed catch-up after a restart, a pause or a partition.
+/// One completed catch-up after a first start, a restart, a pause or a partition.
 #[derive(Debug, Clone, PartialEq)]
 pub struct CatchUp {
     pub replica: ReplicaId,
@@ -42,7 +42,8 @@ impl CatchUp {
         let between: Vec<Step> = between.iter().filter_map(|event| Step::of(replica, event)).collect();
         let mut steps = vec![Step::of(replica, start)?];
         // A replica adopts the new term before it changes its log, but can record that a moment later.
-        let is_new_term = |step: &&Step| end.term > start.term && step.action == Action::SteppedDown { term: end.term };
+        let is_new_term =
+            |step: &&Step| (1..end.term).contains(&start.term) && step.action == Action::SteppedDown { term: end.term };
         steps.extend(between.iter().find(is_new_term).cloned());
         let changes_log = |step: &Step| matches!(step.action, Action::Truncated { .. } | Action::Installed { .. });
         steps.extend(between.into_iter().filter(changes_log));

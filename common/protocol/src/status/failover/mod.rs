@@ -40,7 +40,7 @@ use serde::{Deserialize, Serialize};
 pub use self::catch_up::CatchUp;
 use super::{
     events::{CaughtUp, EventDetails, HealthCheck, RaftEvent, Refusal},
-    raft_view::RaftView,
+    raft_view::{RaftView, RecordedLog},
 };
 use crate::ReplicaId;
 
@@ -80,7 +80,7 @@ impl<'a> History<'a> {
     }
 
     /// The events of one replica, oldest first.
-    fn of_replica(&self, replica: ReplicaId) -> impl DoubleEndedIterator<Item = &'a RaftEvent> {
+    pub fn of_replica(&self, replica: ReplicaId) -> impl DoubleEndedIterator<Item = &'a RaftEvent> {
         self.0.iter().filter(move |(id, _)| *id == replica).map(|(_, event)| *event)
     }
 }
@@ -114,6 +114,8 @@ pub struct Step {
     /// The replica that acted. For a frontend step, the replica that it starts or stops sending trades to.
     pub replica: ReplicaId,
     pub action: Action,
+    /// The replica's log, if it was recorded with this step.
+    pub log: Option<RecordedLog>,
 }
 
 /// What a replica or a frontend did in a step.
@@ -157,6 +159,8 @@ pub enum Action {
     Healed,
     /// The replica restarted.
     Restarted,
+    /// A new or replaced replica started.
+    StartedEmpty,
     /// The replica resumed.
     Resumed,
     /// The replica learned of a higher term.
@@ -212,6 +216,7 @@ impl fmt::Display for Step {
             Action::CaughtUp(result) => write!(f, "{replica} {result}"),
             Action::Healed => write!(f, "{replica} was reconnected"),
             Action::Restarted => write!(f, "{replica} restarted"),
+            Action::StartedEmpty => write!(f, "{replica} started with an empty log"),
             Action::SteppedDown { term } => write!(f, "{replica} learned of term {term}, and became a follower"),
             Action::Truncated { first, last } if first == last => {
                 write!(f, "{replica} removed uncommitted entry {first} from its log")
@@ -228,8 +233,13 @@ impl fmt::Display for Step {
 }
 
 impl Step {
+    /// A step without a recorded log.
+    pub fn new(at: UnixMs, replica: ReplicaId, action: Action) -> Self {
+        Self { at, replica, action, log: None }
+    }
+
     /// Maps a replica's event to a step; `None` if failovers have no such step.
-    fn of(replica: ReplicaId, event: &RaftEvent) -> Option<Self> {
+    pub fn of(replica: ReplicaId, event: &RaftEvent) -> Option<Self> {
         let action = match event.details.clone() {
             EventDetails::Isolated => Action::Isolated,
             EventDetails::LeaderLost { leader, exited } => Action::Noticed { leader, exited },
@@ -248,6 +258,7 @@ impl Step {
             EventDetails::Resumed => Action::Resumed,
             EventDetails::SnapshotInstalled { from, index, .. } => Action::Installed { from, index },
             EventDetails::CaughtUp { result } => Action::CaughtUp(result),
+            EventDetails::Started { .. } if event.term == 0 => Action::StartedEmpty,
             EventDetails::Started { .. } => Action::Restarted,
             EventDetails::SteppedDown { .. } | EventDetails::LeaderChanged { leader: Some(_) } => {
                 Action::SteppedDown { term: event.term }
@@ -255,7 +266,7 @@ impl Step {
             EventDetails::Truncated { first, last } => Action::Truncated { first, last },
             _ => return None,
         };
-        Some(Self { at: event.unix_ms as UnixMs, replica, action })
+        Some(Self { at: event.unix_ms as UnixMs, replica, action, log: event.log.clone() })
     }
 }
 
@@ -346,6 +357,13 @@ impl Failover {
         stood.unwrap_or(self.elected)..=self.ready().unwrap_or(self.elected) + 1.0
     }
 
+    /// How many milliseconds the election took, from its cause until it was won. Waiting for a quorum does not count.
+    pub fn election_ms(&self) -> f64 {
+        let began = self.caused().unwrap_or(*self.election().start());
+        let had_quorum = self.time_of(|action| *action == Action::QuorumBack).filter(|at| *at <= self.elected);
+        self.elected - had_quorum.map_or(began, |at| at.max(began))
+    }
+
     /// Splits the trading pause that this failover caused into its phases. A client can see a response from the old
     /// leader late, so a step may seem to lie outside of the pause. The part before or after it is then 0.
     pub fn split(&self, (begin, end): (UnixMs, UnixMs)) -> Gap {
@@ -433,6 +451,8 @@ impl Failover {
         for step in after.into_iter().take(end + 1) {
             let is_vote = |other: &Step| other.replica == step.replica && matches!(other.action, Action::Voted { .. });
             match step.action {
+                // The old leader was replaced, and the new replica has no part in this failover.
+                Action::StartedEmpty => return,
                 Action::Healed if was_cut => self.add(step),
                 Action::Restarted | Action::Resumed => self.add(step),
                 // Its vote for the successor already shows this, with the correct time.
@@ -472,7 +492,7 @@ impl Failover {
         // Trust a replica that was present throughout. An isolated one loses its majority even if the cluster does not.
         let first = losses.min_by_key(|(was_absent, lost, _)| (*was_absent, lost.unwrap_or(u64::MAX)));
         let Some((_, Some(lost_ms), replica)) = first else { return };
-        self.add(Step { at: lost_ms as UnixMs, replica, action: Action::QuorumLost });
+        self.add(Step::new(lost_ms as UnixMs, replica, Action::QuorumLost));
         // The election proves that the quorum was back, and can precede the replica's own record of that.
         let proven = self.caused().filter(|at| *at > lost_ms as UnixMs).unwrap_or(stood);
         let mut later = history.of_replica(replica).filter(|event| event.unix_ms >= lost_ms);
@@ -480,7 +500,7 @@ impl Failover {
         let at = back.map_or(proven, |back| proven.min(back.unix_ms as UnixMs));
         let is_effect = |step: &Step| matches!(step.action, Action::Noticed { .. } | Action::Stood { .. });
         let place = self.steps.iter().take_while(|step| step.at < at || (step.at == at && !is_effect(step))).count();
-        self.steps.insert(place, Step { at, replica, action: Action::QuorumBack });
+        self.steps.insert(place, Step::new(at, replica, Action::QuorumBack));
     }
 
     /// Adds the entries that replicas truncated from their logs so that the new leader could overwrite them.

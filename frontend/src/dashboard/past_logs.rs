@@ -1,0 +1,285 @@
+//! Reconstructs the logs at each step of a failover or a catch-up, for its replay.
+//!
+//! A replica records the end of its log with its own steps. Three facts tell us about the other logs at that moment:
+//!
+//! - A log does not change while its replica is down, or has no leader. So the log that a crashed leader finds at its
+//!   restart, with its uncommitted tail, is the one that it had during the election.
+//! - A follower that has acknowledged an entry has the leader's log up to that entry (Log Matching, Raft paper, section
+//!   5.3). Likewise, the leader has everything that a follower has just received from it.
+//! - Otherwise a log still has what was last recorded, and may have grown. The picture marks the rest as unknown.
+//!
+//! A replica can record a step a moment late, when its log already shows the next one. [`log_at`] removes those entries.
+
+use bazaar_protocol::{
+    LogPosition, ReplicaId,
+    status::{
+        events::EventDetails,
+        failover::{Action, CatchUp, Failover, History, Step},
+        raft_view::{LogView, RecordedLog},
+    },
+};
+
+use super::lanes::{Lane, Lanes};
+
+/// Returns the logs of these `replicas` before the first step of a failover, and after each step.
+pub(crate) fn of_failover(failover: &Failover, replicas: &[ReplicaId], history: &History<'_>) -> Vec<Lanes> {
+    let steps = &failover.steps;
+    // A leader that transfers leadership keeps replicating until the election.
+    let is_transfer = steps.iter().any(|step| matches!(step.action, Action::Transferred { .. }));
+    let mut replay = Replay::new(replicas, failover.term, history);
+    for lane in replay.lanes.rows.iter_mut().filter(|_| !is_transfer) {
+        let first =
+            steps.iter().filter(|step| step.replica == lane.replica).find_map(|step| Some((step, log_at(step)?)));
+        let is_from_old_leader =
+            |log: &LogView| log.terms.iter().chain(&log.purged).all(|it| it.term <= failover.old_term);
+        let Some((step, log)) = first.filter(|(_, log)| is_from_old_leader(log)) else { continue };
+        lane.is_complete = !matches!(step.action, Action::Truncated { .. });
+        lane.log = Some(log);
+    }
+    let mut all = vec![replay.lanes.clone()];
+    for (number, step) in steps.iter().enumerate() {
+        let has_leader = steps[..number].iter().any(|step| matches!(step.action, Action::Elected { .. }));
+        for lane in &mut replay.lanes.rows {
+            // A leader that is cut off, or has not yet handed over, still appends entries.
+            let may_grow = has_leader || lane.replica == failover.old_leader;
+            lane.is_complete &= !may_grow || is_away(lane.replica, &steps[number..]);
+        }
+        all.push(replay.advance(step));
+    }
+    all
+}
+
+/// Returns the logs of these `replicas` after each step of a catch-up.
+pub(crate) fn of_catch_up(catch_up: &CatchUp, replicas: &[ReplicaId], history: &History<'_>) -> Vec<Lanes> {
+    let mut replay = Replay::new(replicas, catch_up.term, history);
+    let advance = |step| {
+        replay.lanes.rows.iter_mut().for_each(|lane| lane.is_complete = false);
+        replay.advance(step)
+    };
+    catch_up.steps.iter().map(advance).collect()
+}
+
+/// Whether the `remaining` steps show that `replica` is down or paused, or has yet to hear from the new leader.
+fn is_away(replica: ReplicaId, remaining: &[Step]) -> bool {
+    let by_frontend = |step: &Step| matches!(step.action, Action::TradesStalled | Action::RouteLost);
+    match remaining.iter().position(|step| step.replica == replica && !by_frontend(step)) {
+        Some(0) if matches!(remaining[0].action, Action::SteppedDown { .. }) => true,
+        Some(next) => matches!(remaining[next].action, Action::Restarted | Action::Resumed),
+        None => false,
+    }
+}
+
+/// The logs after the steps so far.
+struct Replay<'a> {
+    lanes: Lanes,
+    /// The term in which the story ends.
+    term: u64,
+    history: &'a History<'a>,
+}
+
+impl<'a> Replay<'a> {
+    fn new(replicas: &[ReplicaId], term: u64, history: &'a History<'a>) -> Self {
+        let rows = replicas.iter().map(|&replica| Lane { replica, log: None, is_complete: false }).collect();
+        Self { lanes: Lanes { rows, leaders: history.leaders() }, term, history }
+    }
+
+    /// Adds what `step` reveals, and returns the logs at that step.
+    fn advance(&mut self, step: &Step) -> Lanes {
+        if let Some(log) = log_at(step) {
+            self.set(step.replica, log);
+        }
+        match (&step.action, &step.log) {
+            (
+                Action::Ready | Action::RouteFound { .. } | Action::Transferred { .. } | Action::QuorumLost,
+                Some(log),
+            ) => {
+                self.add_acknowledged(log);
+            }
+            (Action::CaughtUp(result), Some(log)) => self.extend(result.leader, log.view()),
+            (&Action::Installed { from, index }, _) => self.install(step.replica, from, index),
+            _ => {}
+        }
+        self.lanes.clone()
+    }
+
+    /// Shows the snapshot up to `index` in the log of `replica`, and the log that the `leader` had when it sent it.
+    fn install(&mut self, replica: ReplicaId, leader: ReplicaId, index: u64) {
+        let sent = self.history.of_replica(leader).rfind(|event| {
+            event.term == self.term
+                && matches!(event.details, EventDetails::SnapshotSent { to, index: sent, .. } if (to, sent) == (replica, index))
+        });
+        if let Some(log) = sent.and_then(|event| event.log.as_ref()) {
+            self.set(leader, log.view());
+            self.add_acknowledged(log);
+        }
+        // The term of a purged entry is never drawn, so an upper bound will do.
+        let purged = Some(LogPosition { term: self.term, index });
+        self.set(replica, RecordedLog { last: Some(index), purged, ..RecordedLog::default() }.view());
+    }
+
+    /// Gives each follower the part of a leader's `log` that it had acknowledged.
+    fn add_acknowledged(&mut self, log: &RecordedLog) {
+        for (&follower, &matched) in &log.matched {
+            self.extend(follower, before(log.view(), matched + 1));
+        }
+    }
+
+    /// Notes that `replica` has exactly this log.
+    fn set(&mut self, replica: ReplicaId, log: LogView) {
+        if let Some(lane) = self.lane(replica) {
+            *lane = Lane { replica, log: Some(log), is_complete: true };
+        }
+    }
+
+    /// Notes that `replica` has at least the entries in `shared`. Its commit index and its snapshot remain its own.
+    fn extend(&mut self, replica: ReplicaId, mut shared: LogView) {
+        let Some(lane) = self.lane(replica) else { return };
+        let end =
+            |log: &LogView| log.last.map(|last| (log.terms.last().or(log.purged.as_ref()).map(|it| it.term), last));
+        if lane.log.as_ref().and_then(end) >= end(&shared) {
+            return;
+        }
+        shared.committed = None;
+        shared.purged = lane.log.as_ref().and_then(|own| own.purged);
+        *lane = Lane { replica, log: Some(shared), is_complete: false };
+    }
+
+    fn lane(&mut self, replica: ReplicaId) -> Option<&mut Lane> {
+        self.lanes.rows.iter_mut().find(|lane| lane.replica == replica)
+    }
+}
+
+/// The log of the acting replica at `step`, without the entries that it can only have got afterwards.
+fn log_at(step: &Step) -> Option<LogView> {
+    let log = step.log.as_ref()?.view();
+    let start_of = |term| log.terms.iter().find(|first| first.term >= term).map(|first| first.index);
+    Some(match step.action {
+        Action::Stood { term } | Action::Voted { term, .. } if let Some(start) = start_of(term) => before(log, start),
+        // A new leader appends its first entry at once, and commits it in a later step.
+        Action::Elected { term } if let Some(start) = start_of(term) => {
+            LogView { committed: log.committed.filter(|entry| entry.index < start), ..before(log, start + 1) }
+        }
+        Action::Truncated { first, .. } => before(log, first),
+        _ => log,
+    })
+}
+
+/// The part of `log` before the index `end`.
+fn before(mut log: LogView, end: u64) -> LogView {
+    log.last = log.last.min(end.checked_sub(1));
+    log.terms.retain(|first| first.index < end);
+    log.committed.take_if(|entry| entry.index >= end);
+    log.purged.take_if(|entry| entry.index >= end);
+    log
+}
+
+#[cfg(test)]
+mod tests {
+    use bazaar_protocol::status::{
+        events::{CaughtUp, EventDetails::*, RaftEvent},
+        raft_view::EntryState,
+    };
+
+    use super::*;
+    use crate::dashboard::lanes::Cell;
+
+    /// A log whose entries have the terms in `digits`, from index 0.
+    fn log(digits: &str, committed: usize) -> RecordedLog {
+        let entry = |(index, digit): (u64, u8)| LogPosition { term: (digit - b'0').into(), index };
+        let mut terms: Vec<_> = (0..).zip(digits.bytes()).map(entry).collect();
+        let last = terms.last().map(|entry| entry.index);
+        let committed = Some(terms[committed]);
+        terms.dedup_by_key(|entry| entry.term);
+        RecordedLog { last, committed, terms, ..RecordedLog::default() }
+    }
+
+    /// Each log as the terms of its entries. `u` follows an uncommitted entry, and `x` a conflicting one.
+    fn picture(lanes: &Lanes) -> String {
+        let cell = |lane, index| match lanes.cell(lane, index) {
+            Cell::Missing => String::new(),
+            Cell::Unknown => "?".into(),
+            Cell::Purged => "#".into(),
+            Cell::Entry { term, state: EntryState::Committed } => term.to_string(),
+            Cell::Entry { term, state: EntryState::Conflicting } => format!("{term}x"),
+            Cell::Entry { term, .. } => format!("{term}u"),
+        };
+        let row = |lane| (0..9).map(|index| cell(lane, index)).collect::<String>();
+        lanes.rows.iter().map(row).collect::<Vec<_>>().join(" ")
+    }
+
+    type Recorded = (ReplicaId, u64, EventDetails, RecordedLog);
+
+    /// The pictures of the failover in these events, or else of the catch-up.
+    fn pictures(recorded: &[Recorded]) -> Vec<String> {
+        let event = |(at, (id, term, details, log)): (u64, Recorded)| {
+            (id, RaftEvent { log: details.has_log().then_some(log), ..RaftEvent::new(at, term, details) })
+        };
+        let events: Vec<_> = (1..).zip(recorded.to_vec()).map(event).collect();
+        let history: History<'_> = events.iter().map(|(id, event)| (*id, event)).collect();
+        let all = match Failover::all(&history).first() {
+            Some(failover) => of_failover(failover, &[1, 2, 3], &history),
+            None => of_catch_up(&CatchUp::all(&history)[0], &[1, 2, 3], &history),
+        };
+        all.iter().map(picture).collect()
+    }
+
+    fn caught_up(by_snapshot: bool) -> EventDetails {
+        EventDetails::CaughtUp { result: CaughtUp { leader: 2, by_snapshot, entries: 1, index: 4, took_ms: 5 } }
+    }
+
+    /// Replica 2 replaces replica 3. It records its candidacy, its victory and its first commit all at once.
+    fn election() -> Vec<Recorded> {
+        let committed = || RecordedLog { matched: [(1, 2)].into(), ..log("778", 2) };
+        vec![
+            (2, 7, LeaderLost { leader: 3, exited: true }, log("77", 0)),
+            (1, 8, Voted { candidate: 2, term: 8, is_pre_vote: false }, log("7", 0)),
+            (2, 8, StoodForElection, committed()),
+            (2, 8, Elected, committed()),
+            (2, 8, Ready, committed()),
+        ]
+    }
+
+    /// Replica 3 comes back with an entry that nobody else has.
+    fn comeback(how: EventDetails) -> Vec<Recorded> {
+        vec![
+            (3, 7, how, log("777", 0)),
+            (3, 8, Truncated { first: 2, last: 2 }, log("777", 0)),
+            (3, 8, LeaderChanged { leader: Some(2) }, log("77888", 4)),
+            (3, 8, caught_up(false), log("77888", 4)),
+        ]
+    }
+
+    #[test]
+    fn a_crash_shows_the_uncommitted_tail_the_first_entry_the_overwrite_and_the_catch_up() {
+        let mut expected = vec!["7 77u 77u7u"; 4];
+        expected.extend([
+            "7 77u8u 77u7u",
+            "778 778 777x",
+            "778 778 777x",
+            "778 778 777x",
+            "778 778 77",
+            "778?? 77888 77888",
+        ]);
+        assert_eq!(pictures(&[election(), comeback(Started { starts: 2 })].concat()), expected);
+    }
+
+    #[test]
+    fn the_tail_of_a_leader_is_unknown_until_it_has_recorded_it() {
+        assert_eq!(pictures(&election())[3..], ["7 77u 7?", "7 77u8u 7??", "778 778 77?"]);
+        let cut = pictures(&[vec![(3, 7, Isolated, log("77", 0))], election(), comeback(Healed)].concat());
+        assert_eq!([&cut[1], &cut[6], &cut[7]], ["7 77u 77u", "778 778 77?", "778 778 777x"]);
+    }
+
+    #[test]
+    fn a_snapshot_replaces_the_log() {
+        let at = |index| LogPosition { term: 8, index };
+        let compacted = || RecordedLog { purged: Some(at(3)), terms: vec![at(4)], ..log("88888", 4) };
+        let shown = pictures(&[
+            (1, 8, Started { starts: 2 }, log("88", 1)),
+            (1, 8, SnapshotInstalled { from: 2, index: 3, bytes: 9 }, compacted()),
+            (2, 8, SnapshotSent { to: 1, index: 3, took_ms: 1 }, compacted()),
+            (1, 8, caught_up(true), compacted()),
+        ]);
+        assert_eq!(shown, ["88 ?? ??", "#### ####8 ?????", "####8 ####8 ?????"]);
+    }
+}
