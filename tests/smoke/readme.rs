@@ -18,7 +18,9 @@ fn the_commands_of_the_readme_work() -> Result<()> {
     }
     let output = Checkout::new()?.run(&commands)?;
     let before_tour = output.split("This tour").next().unwrap_or_default();
-    for shown in ["confirms that it leads term", "by replaying entr", "replica 3 installed a snapshot"] {
+    for shown in
+        ["confirms that it leads term", "by replaying entr", "replica 3 installed a snapshot", "committed  blank"]
+    {
         ensure!(before_tour.contains(shown), "{shown} is missing in:\n{output}");
     }
     for shown in [

@@ -21,6 +21,8 @@
 //!
 //! - A command, and any command that it suggests, acts on the cluster that the user has selected.
 //! - If the outcome of a trade is unknown, the error says so and includes the idempotency key for a safe retry.
+//! - A command that waits for the cluster says so, and gives up after one timeout, however much work remains. It then
+//!   says how to bring the cluster back.
 //! - A token leaves the machine only with TLS, unless the user allows otherwise.
 //! - Results go to stdout. Notes and errors go to stderr, and the exit code indicates the kind of failure.
 //!

@@ -21,6 +21,7 @@ use bazaar_harness::{
     wait::{POLL_INTERVAL, WAIT_MAX},
     wait_until,
 };
+use bazaar_protocol::status::events::EventDetails;
 use serde_json::Value;
 
 /// Three replicas, the catalog and a frontend.
@@ -315,5 +316,24 @@ fn replace_keeps_the_old_data_directory() -> Result<()> {
     let aside: &Path = &cluster.data().join("replica-2.replaced-1");
     ensure!(done.err.contains(&aside.display().to_string()) && aside.join("BAZAAR").exists(), "{done:?}");
     cluster.wait_healthy()?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_replacement_shows_its_catch_up_and_a_restart_records_nothing_old() -> Result<()> {
+    let cluster = Local::start()?;
+    cluster.succeeds(&["compact"])?;
+    let replaced = cluster.succeeds(&["replace", "1"])?;
+    for step in ["replica 1 started with an empty log", "installed a snapshot", "replica 1 caught up"] {
+        ensure!(replaced.contains(step), "{replaced}");
+    }
+    cluster.succeeds(&["restart", "1"])?;
+    cluster.succeeds(&["resume", "1"])?;
+    let events = cluster.prepared.events(1).await?;
+    let mut since_start = events.iter().rev().take_while(|event| !matches!(event, EventDetails::Started { .. }));
+    let is_false = |event: &EventDetails| {
+        matches!(event, EventDetails::Snapshot { .. } | EventDetails::VotersChanged { .. } | EventDetails::Resumed)
+    };
+    ensure!(!since_start.any(is_false), "{events:?}");
     Ok(())
 }

@@ -8,5 +8,6 @@ mod guides;
 mod isolation;
 mod laptop;
 pub(crate) mod local_cluster;
+mod outages;
 mod stocks;
 mod tour;

@@ -83,6 +83,28 @@ async fn trades_go_on_when_only_the_leader_is_far_away() -> Result<()> {
     trade_and_look_up(&cluster, "S0").await
 }
 
+#[tokio::test]
+#[cfg_attr(not(feature = "root"), ignore = "needs root")]
+async fn a_leader_keeps_its_heartbeats_while_a_large_batch_crosses_narrow_links() -> Result<()> {
+    let cluster = Cluster::start_on_network(1, "").await?;
+    let (leader, followers) = cluster.leader_and_followers().await?;
+    let followers: Vec<Name> = followers.iter().copied().map(Name::Replica).collect();
+    // The entry has about 500 kB, so it needs at least four seconds.
+    let narrow = LinkFault::Narrow { kbit_per_s: 1_000 };
+    cluster.network()?.disturb(&followers, Direction::In, &[Name::Replica(leader)], narrow)?;
+    let order = |number| json!({ "key": format!("{number:z>250}"), "name": "S1", "type": "buy", "quantity": 1 });
+    let batch = json!({ "orders": (0..2_000).map(order).collect::<Vec<_>>() });
+    // On a busy machine, the request can time out before the commit.
+    let _ = cluster.client().post(format!("{}/orders/batch", cluster.url())).json(&batch).send().await;
+    wait_until("the batch is committed", || async {
+        cluster.health(leader).await.ok().filter(|it| it.orders == 2_000)
+    })
+    .await?;
+    let log = cluster.process(Name::Replica(leader))?.output();
+    ensure!(!log.contains("its entries are not reaching a majority"), "{log}");
+    Ok(())
+}
+
 /// How a follower catches up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Transfer {

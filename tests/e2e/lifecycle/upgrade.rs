@@ -37,7 +37,7 @@ async fn start_previous() -> Result<Cluster> {
 async fn upgrade(order: [Name; 5]) -> Result<()> {
     let mut cluster = start_previous().await?;
     let records = cluster.directory().join("acknowledged");
-    let arguments = ["workload", "--requests", ENDLESS, "--clients", "4", "--prob", "0.5", "--records"];
+    let arguments = ["workload", "--requests", ENDLESS, "--retry-s=60", "--clients", "4", "--prob", "0.5", "--records"];
     let clients = cluster.start_bazaar("workload", &[&arguments[..], &[&records.to_string_lossy()]].concat())?;
     cluster.bin_dir = None;
     let limited = json!({"name": "S1", "type": "buy", "quantity": 1, "limit_price": 15.99, "reference": "cart 17"});

@@ -22,8 +22,17 @@ impl Workload {
     pub async fn start(cluster: &Cluster) -> Result<Self> {
         let records = cluster.directory().join("acknowledged");
         let path = records.to_str().context("the path is not UTF-8")?;
-        let arguments =
-            ["workload", "--requests", ENDLESS, "--deadline-s=3600", "--clients=8", "--prob=0.5", "--records", path];
+        let arguments = [
+            "workload",
+            "--requests",
+            ENDLESS,
+            "--deadline-s=3600",
+            "--retry-s=60",
+            "--clients=8",
+            "--prob=0.5",
+            "--records",
+            path,
+        ];
         let workload = Self { process: cluster.start_bazaar("workload", &arguments)?, records };
         workload.trade_more().await?;
         Ok(workload)

@@ -23,7 +23,10 @@ use stock_bazaar::{Reply, http::successful};
 use tokio::time::timeout;
 
 use crate::{
-    api::frontend::{client, get_json, post_json, send},
+    api::{
+        OUTAGE_TIMEOUT,
+        frontend::{client, get_json, post_json, send},
+    },
     output::{
         exit::{CliError, Exit, Failure, with_hint},
         hint,
@@ -37,6 +40,7 @@ pub(crate) const LOOK_TIMEOUT: Duration = Duration::from_secs(2);
 const CONTENT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for a backup or an audit. The replica reads its whole state before responding.
 const WHOLE_STATE_TIMEOUT: Duration = Duration::from_secs(600);
+const LIVENESS_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for a leadership or membership change. It exceeds the server's timeout so that the user sees the server's
 /// error.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(12);
@@ -112,7 +116,10 @@ impl Replica {
     /// `GET /admin/backup`. The response body is the backup.
     pub async fn backup(&self) -> Result<Response, Failure> {
         let request = self.caller.get(self.caller.url(&self.admin, "/admin/backup"));
-        let response = timeout(WHOLE_STATE_TIMEOUT, dns::send(request)).await.map_err(|_| Failure::Timeout)??;
+        let response = self
+            .while_alive(timeout(WHOLE_STATE_TIMEOUT, dns::send(request)))
+            .await?
+            .map_err(|_| Failure::Timeout)??;
         successful(response).await
     }
 
@@ -148,13 +155,30 @@ impl Replica {
 
     /// Makes the replica check its stored state for consistency, with `GET /admin/audit`.
     pub async fn audit(&self) -> Result<Vec<Finding>, Failure> {
-        self.data(&self.admin, "/admin/audit", WHOLE_STATE_TIMEOUT).await
+        self.while_alive(self.data(&self.admin, "/admin/audit", WHOLE_STATE_TIMEOUT)).await?
     }
 
     /// Reads up to `limit` log entries after the index `after`, with `GET /admin/log`. The replica stops after about
     /// 1 MiB, so more entries may follow a short page.
     pub async fn log(&self, after: u64, limit: u64) -> Result<Vec<EntryView>, Failure> {
         self.data(&self.admin, &format!("/admin/log?after={after}&limit={limit}"), CONTENT_TIMEOUT).await
+    }
+
+    /// Awaits an admin request that may take minutes, but fails as soon as the replica turns out to hang.
+    async fn while_alive<T>(&self, request: impl Future<Output = T>) -> Result<T, Failure> {
+        let hangs = async {
+            loop {
+                tokio::time::sleep(LIVENESS_POLL_INTERVAL).await;
+                let probe = self.caller.get(self.caller.url(&self.admin, "/livez")).timeout(OUTAGE_TIMEOUT);
+                if let Err(Failure::Timeout) = send(probe).await {
+                    break;
+                }
+            }
+        };
+        tokio::select! {
+            response = request => Ok(response),
+            () = hangs => Err(Failure::Timeout),
+        }
     }
 
     /// Posts JSON to the admin listener and returns the response's `data` field.

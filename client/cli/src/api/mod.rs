@@ -20,3 +20,9 @@ pub mod election;
 mod explain;
 pub mod frontend;
 pub mod operator;
+
+use std::time::Duration;
+
+/// How long a command waits for an unavailable cluster before it gives up. A failover takes far less. By default, a
+/// frontend holds a request just as long, so one that it has given up on is not sent again.
+pub const OUTAGE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -75,6 +75,20 @@ fn wants_json(words: &[String], variable: Option<&str>) -> bool {
     flag.or(variable) == Some("json")
 }
 
+/// Lists the global options only in the help of `tree` itself. All subcommands still accept them.
+pub(crate) fn with_global_help_once(tree: Command) -> Command {
+    let globals = tree.get_arguments().filter(|arg| arg.is_global_set());
+    let hidden: Vec<Arg> = globals.map(|arg| arg.clone().hide(true)).collect();
+    // clap does not copy a global option to a subcommand that already has one with the same id.
+    tree.mut_subcommands(|subcommand| with_pointer_to_global_help(subcommand.args(&hidden)))
+}
+
+fn with_pointer_to_global_help(command: Command) -> Command {
+    let examples = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+    let text = format!("For global options, such as --url, --config and --output, see 'bazaar --help'.\n\n{examples}");
+    command.after_help(text).mut_subcommands(with_pointer_to_global_help)
+}
+
 /// Gives every flag of `command` and of its subcommands an environment variable. `path` is the list of subcommand names
 /// that leads to `command`, such as `["cluster", "start"]`.
 pub(crate) fn with_variables(command: Command, path: &[String]) -> Command {
@@ -131,5 +145,22 @@ mod tests {
         assert!(wants_json("bazaar --output json query", None) && wants_json("bazaar query --output=json", None));
         assert!(wants_json("bazaar query", Some("json")) && !wants_json("bazaar query", None));
         assert!(!wants_json("bazaar query --output table", Some("json")) && !wants_json("bazaar --output", None));
+    }
+
+    #[test]
+    fn global_options_work_everywhere_but_are_listed_once() {
+        let parse = |line: &str| super::with_global_help_once(crate::cli::tree()).try_get_matches_from(line.split(' '));
+        for (line, lists_them) in
+            [("bazaar --help", true), ("bazaar buy --help", false), ("bazaar cluster kill -h", false)]
+        {
+            assert_eq!(parse(line).unwrap_err().to_string().contains("--certificate-key"), lists_them, "{line}");
+        }
+        for line in [
+            "bazaar --output json members list",
+            "bazaar members --output json list",
+            "bazaar members list --output json",
+        ] {
+            assert_eq!(parse(line).unwrap().get_one("output"), Some(&crate::output::terminal::Format::Json), "{line}");
+        }
     }
 }

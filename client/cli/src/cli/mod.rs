@@ -167,6 +167,19 @@ impl Command {
         }
     }
 
+    /// The exit codes after which the user needs to see the state of the cluster.
+    fn outage_exits(&self) -> &'static [Exit] {
+        match self {
+            // These say themselves what to do.
+            Self::Status(_) | Self::Init(_) => &[],
+            Self::Ready(args) if args.is_about_one_process() => &[],
+            _ if self.purpose() == Purpose::Files => &[],
+            // These report unavailable processes as failed checks.
+            Self::Check(_) | Self::Bench(_) | Self::Workload(_) => &[Exit::Unavailable, Exit::Unknown, Exit::Failed],
+            _ => &[Exit::Unavailable, Exit::Unknown],
+        }
+    }
+
     /// The value of `--data`, if this command controls a local cluster and the flag is set.
     fn data(&self) -> Option<&Path> {
         match self {
@@ -238,26 +251,46 @@ fn help_template(tree: &clap::Command) -> String {
 
 /// Parses the command line and runs the command.
 pub fn main() -> ExitCode {
-    let cli: Cli = arguments::parse(tree());
-    let format = cli.global.output;
-    let result = cli.runtime().context("cannot start the runtime").and_then(|runtime| runtime.block_on(run(cli)));
-    // Report the command's own error first, then any output error.
-    let errors: Vec<anyhow::Error> = result.err().into_iter().chain(output::failure()).collect();
-    errors.iter().for_each(|error| terminal::print_error(format, error));
-    errors.first().map_or(Exit::Success, Exit::of).into()
+    let cli: Cli = arguments::parse(arguments::with_global_help_once(tree()));
+    match cli.runtime().context("cannot start the runtime") {
+        Ok(runtime) => runtime.block_on(run_and_explain(cli)),
+        Err(error) => report(cli.global.output, Err(error)),
+    }
+    .into()
 }
 
-/// Builds the context and runs the command. If the command fails and lacks the credentials of a local cluster that was
-/// started with `--secure`, this also prints how to load them.
-async fn run(cli: Cli) -> Result<()> {
-    let context = Context::new(cli.global, cli.command.data(), cli.command.purpose())?;
-    if cli.command.trades() {
+/// Builds the context and runs the command. If the cluster may have caused a failure, this also says how to get it back.
+async fn run_and_explain(Cli { global, command }: Cli) -> Exit {
+    let format = global.output;
+    let context = match Context::new(global, command.data(), command.purpose()) {
+        Ok(context) => context,
+        Err(error) => return report(format, Err(error)),
+    };
+    let outage_exits = command.outage_exits();
+    let exit = report(format, run(&context, command).await);
+    if outage_exits.contains(&exit) && format == Format::Table {
+        status::explain_outage(&context).await;
+    }
+    exit
+}
+
+/// Prints the command's own error and then any output error. Returns the exit code of the first.
+fn report(format: Format, result: Result<()>) -> Exit {
+    let errors: Vec<anyhow::Error> = result.err().into_iter().chain(output::failure()).collect();
+    errors.iter().for_each(|error| terminal::print_error(format, error));
+    errors.first().map_or(Exit::Success, Exit::of)
+}
+
+/// Runs the command. If it fails and lacks the credentials of a local cluster that was started with `--secure`, this
+/// also prints how to load them.
+async fn run(context: &Context, command: Command) -> Result<()> {
+    if command.trades() {
         context.must_name_cluster()?;
     }
-    let lacks_tls = cli.command.purpose() == Purpose::Requests
+    let lacks_tls = command.purpose() == Purpose::Requests
         && context.is_default_url
         && !context.frontend.access().connector().is_on();
-    let result = dispatch(context.clone(), cli.command).await;
+    let result = dispatch(context.clone(), command).await;
     // An error that still contains the failed request has not been explained, so it mentions no flags.
     let request = result.as_ref().err().and_then(|error| error.chain().find_map(|cause| cause.downcast_ref()));
     if let Some(flags) = request.and_then(flags_to_check).filter(|_| context.printer.format == Format::Table) {
@@ -266,7 +299,7 @@ async fn run(cli: Cli) -> Result<()> {
     if result.is_err()
         && lacks_tls
         && context.printer.format == Format::Table
-        && let Some(credentials) = local_credentials(&context)
+        && let Some(credentials) = local_credentials(context)
     {
         let load = credentials.load_command();
         terminal::print_note(&format!("this cluster was started with --secure; load its credentials with: {load}"));

@@ -17,6 +17,7 @@
 //!   stock than that trader has already seen. An older version counts as a *stale read*.
 //! - A trader reads back all its acknowledged orders before it ends. A missing or changed order counts as a
 //!   *mismatch*.
+//! - If the cluster stays unavailable (`outage.rs`), all traders stop. Their unread orders count as *unverified*.
 //! - The key of a trade is listed as *undecided* from before the trade is sent until its outcome is known. So the user
 //!   can look up every trade that may have happened, even after interrupting the command.
 //! - The seed determines the random choices of a trader, but not its idempotency keys. A second run creates new orders.
@@ -40,6 +41,7 @@
 
 pub mod generator;
 pub mod latency;
+mod outage;
 pub mod record;
 pub mod report;
 pub mod stats;
@@ -47,6 +49,7 @@ pub mod table;
 mod trader;
 
 use std::{
+    collections::BTreeMap,
     sync::Arc,
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
@@ -56,9 +59,10 @@ use bazaar_protocol::status::failover::UnixMs;
 use bazaar_runtime::process::open_files;
 use bazaar_shop::StockName;
 use indicatif::ProgressBar;
+use outage::Outage;
 use parking_lot::Mutex;
 use record::RecordFile;
-use report::{LoadReport, undecided_line};
+use report::{LoadReport, Request, undecided_line};
 use tokio::{signal::unix::SignalKind, task::JoinSet};
 use trader::Trader;
 
@@ -104,19 +108,22 @@ pub struct Plan {
     pub records: Option<RecordFile>,
     /// A progress bar that advances with each lookup.
     pub progress: Option<ProgressBar>,
-    /// If set, prints the response to each lookup and trade.
-    pub responses: Option<Printer>,
+    /// Whether to print the response to each lookup and trade.
+    pub is_verbose: bool,
 }
 
 /// State shared by all clients of a run.
 #[derive(Debug)]
 struct LoadState {
     frontend: Frontend,
+    printer: Printer,
     plan: Plan,
     start: Instant,
     /// The wall-clock time at `start`.
     start_ms: UnixMs,
     report: Mutex<LoadReport>,
+    /// One for each kind of request, because lookups can work while trades do not.
+    outages: Mutex<BTreeMap<Request, Outage>>,
 }
 
 impl LoadState {
@@ -125,9 +132,10 @@ impl LoadState {
         self.start_ms + self.start.elapsed().as_secs_f64() * 1_000.0
     }
 
-    /// Whether the clients must stop sending lookups, because they were stopped or the time limit has passed.
+    /// Whether the clients must stop sending lookups, because they were stopped, gave up, or ran out of time.
     fn is_over(&self) -> bool {
-        self.report.lock().interrupted || self.plan.time_limit.is_some_and(|limit| self.start.elapsed() >= limit)
+        let report = self.report.lock();
+        report.interrupted || report.gave_up || self.plan.time_limit.is_some_and(|limit| self.start.elapsed() >= limit)
     }
 }
 
@@ -143,13 +151,21 @@ pub(crate) struct Load {
 
 impl Load {
     /// Starts the clients of a plan. Fails if the open file limit does not allow one connection per client.
-    pub(crate) async fn start(frontend: &Frontend, plan: Plan) -> Result<Self> {
+    pub(crate) async fn start(frontend: &Frontend, printer: Printer, plan: Plan) -> Result<Self> {
         assert!(plan.clients > 0 && !plan.stocks.is_empty(), "a load needs clients and stocks");
         open_files::raise_limit(plan.clients)?;
         let cluster_id = frontend.cluster_id().await;
         let start_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64() * 1_000.0;
         let report = Mutex::new(LoadReport { requests: plan.lookups, ..LoadReport::default() });
-        let shared = Arc::new(LoadState { frontend: frontend.clone(), plan, start: Instant::now(), start_ms, report });
+        let shared = Arc::new(LoadState {
+            frontend: frontend.clone(),
+            printer,
+            plan,
+            start: Instant::now(),
+            start_ms,
+            report,
+            outages: Mutex::default(),
+        });
         let clients = (0..shared.plan.clients).map(|client| Trader::new(Arc::clone(&shared), client).run()).collect();
         Ok(Self { shared, clients, cluster_id })
     }
@@ -167,8 +183,9 @@ impl Load {
         let start = Instant::now();
         while accepted() < target {
             ensure!(
-                start.elapsed() < TRADES_TIMEOUT,
-                "fewer than {count} trades succeeded in {TRADES_TIMEOUT:?}; {}",
+                start.elapsed() < TRADES_TIMEOUT && !self.shared.report.lock().gave_up,
+                "fewer than {count} trades succeeded in {:.0?}; {}",
+                start.elapsed(),
                 self.shared
                     .report
                     .lock()
@@ -215,12 +232,17 @@ impl Load {
     async fn join(&mut self) -> Result<LoadReport> {
         while let Some(ended) = self.clients.join_next().await {
             ended?;
+            if self.shared.report.lock().gave_up {
+                self.clients.shutdown().await;
+            }
         }
         if let Some(progress) = &self.shared.plan.progress {
             progress.finish_and_clear();
         }
-        let cluster_id = self.shared.frontend.cluster_id().await;
+        let gave_up = self.shared.report.lock().gave_up;
+        let cluster_id = if gave_up { None } else { self.shared.frontend.cluster_id().await };
         let mut report = std::mem::take(&mut *self.shared.report.lock());
+        report.unverified = report.accepted - (report.order_read.count - report.order_read.failed);
         report.elapsed_s = self.shared.start.elapsed().as_secs_f64();
         // A restore from a backup explains the mismatches, so report it first.
         if let (Some(before), Some(now)) = (&self.cluster_id, cluster_id)

@@ -19,7 +19,11 @@ use super::{
 };
 use crate::{
     api::frontend::CacheCounts,
-    output::{Report, counted, hint},
+    output::{
+        Report, counted,
+        exit::{CliError, Exit},
+        hint,
+    },
 };
 
 /// How many problems a report describes. Further problems are only counted.
@@ -65,6 +69,8 @@ pub struct LoadReport {
     pub iterations: u64,
     /// Whether the clients were told to stop, by a signal or by the command that started them.
     pub interrupted: bool,
+    /// Whether the clients stopped early, because the cluster stayed unavailable.
+    pub gave_up: bool,
     /// How long the load ran, including the final order verification.
     pub elapsed_s: f64,
     /// The time from the start of the load to the end of its last lookup or trade. Throughput is measured over this.
@@ -85,7 +91,7 @@ pub struct LoadReport {
     pub stale_reads: u64,
     /// The number of acknowledged orders that were missing or changed when the clients read them back.
     pub mismatches: u64,
-    /// The number of acknowledged orders that could not be verified because the read failed.
+    /// The number of acknowledged orders that could not be read back.
     pub unverified: u64,
     /// Descriptions of the first problems that the clients found, for the user.
     pub problems: Vec<String>,
@@ -168,8 +174,13 @@ impl LoadReport {
         overlapping.max_by(|one, other| length(one).total_cmp(&length(other)))
     }
 
-    /// An error message that counts the problems of each kind, or `None` if the load found no problem.
-    pub fn problem_summary(&self) -> Option<String> {
+    /// An error that counts the problems of each kind, or `None` if the load found no problem.
+    pub fn problem_summary(&self) -> Option<CliError> {
+        if self.gave_up && self.mismatches + self.stale_reads == 0 {
+            let unverified = counted(self.unverified, "acknowledged order");
+            let message = format!("the cluster is unavailable, so the workload stopped without verifying {unverified}");
+            return Some(CliError::new(Exit::Unavailable, format!("{message}; see {}", hint::quoted("status"))));
+        }
         let mut parts = Vec::new();
         let mut add = |count: u64, noun: &str| {
             if count > 0 {
@@ -189,7 +200,8 @@ impl LoadReport {
         if parts.is_empty() {
             return None;
         }
-        Some(format!("the workload found {}; run {} next", parts.join(", "), hint::quoted("check")))
+        let message = format!("the workload found {}; run {} next", parts.join(", "), hint::quoted("check"));
+        Some(CliError::new(Exit::Failed, message))
     }
 }
 
@@ -227,7 +239,7 @@ impl Report for LoadReport {
             text += &format!("\n! {}", undecided_line(key));
         }
         if self.unverified > 0 {
-            text += &format!("\nunreadable orders: {}", self.unverified);
+            text += &format!("\nunverified orders: {}", self.unverified);
         }
         text + &format!("\nstale reads: {}\nmismatches: {}", self.stale_reads, self.mismatches)
     }

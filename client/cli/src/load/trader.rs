@@ -1,6 +1,11 @@
 //! The client that looks up and trades random stocks, and verifies the responses.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    pin::pin,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use bazaar_protocol::{Attempt, ErrorKind, api::TradeBody};
 use bazaar_shop::{IdempotencyKey, Quantity, Side, StockName};
@@ -11,7 +16,10 @@ use stock_bazaar::{
 };
 
 use super::{FAILURE_PAUSE, LoadState, record::Record, report::Request};
-use crate::output::exit::with_hint;
+use crate::output::{
+    SILENCE_MAX,
+    exit::{Failure, with_hint},
+};
 
 /// Each trade buys or sells a random number of units, from 1 to this number.
 const TRADE_QUANTITY_MAX: u64 = 10;
@@ -78,7 +86,7 @@ impl Trader {
     pub(super) async fn run(mut self) {
         while self.has_turn() {
             let pause = self.shared.plan.pause + if self.take_turn().await { Duration::ZERO } else { FAILURE_PAUSE };
-            if !pause.is_zero() {
+            if !pause.is_zero() && !self.shared.is_over() {
                 tokio::time::sleep(pause).await;
             }
         }
@@ -97,7 +105,7 @@ impl Trader {
     /// Looks up a stock, counts the request, and checks that the response is not stale. Returns how many units can be
     /// bought, or `None` if the lookup failed.
     async fn look_up(&mut self, name: StockName) -> Option<u64> {
-        let sent = retrying(self.shared.plan.retry_budget, || self.shared.frontend.get_stock(name)).await;
+        let sent = self.send(Request::Lookup, || self.shared.frontend.get_stock(name)).await;
         self.show(&sent, |lookup| format!("{name} costs {}, {} left", lookup.price, lookup.quantity));
         let mut report = self.shared.report.lock();
         report.iterations += 1;
@@ -128,7 +136,7 @@ impl Trader {
         // List the key as undecided before sending the trade, so that the user learns the key even if this task is
         // aborted while the trade is in flight.
         report.lock().undecided.insert(key.clone());
-        let sent = retrying(plan.retry_budget, || frontend.create_order(&key, body)).await;
+        let sent = self.send(Request::Trade, || frontend.create_order(&key, body)).await;
         self.show(&sent, |receipt| {
             let verb = if body.side == Side::Buy { "bought" } else { "sold" };
             format!("order {}: {verb} {} {}", receipt.data.number, body.quantity, body.name)
@@ -173,21 +181,56 @@ impl Trader {
         }
     }
 
+    /// Sends a request, with retries. If the cluster is unavailable, this tells the user, and eventually makes the whole
+    /// load give up.
+    async fn send<T, E: Into<Failure>, F>(&self, request: Request, attempt: impl FnMut() -> F) -> Attempted<T>
+    where
+        F: Future<Output = Result<T, E>>,
+    {
+        let LoadState { frontend, printer, plan, outages, report, .. } = &*self.shared;
+        let sent = Instant::now();
+        let announce = || {
+            if outages.lock().entry(request).or_default().should_announce(sent, Instant::now()) {
+                let note = || printer.note_wait(&format!("{} to serve {}s", frontend.url(), request.name()));
+                plan.progress.as_ref().map_or_else(note, |bar| bar.suspend(note));
+            }
+        };
+        let mut attempts = pin!(retrying(plan.retry_budget, attempt));
+        let attempted = loop {
+            match tokio::time::timeout(SILENCE_MAX, &mut attempts).await {
+                Ok(attempted) => break attempted,
+                Err(_) => announce(),
+            }
+        };
+        if attempted.result.as_ref().is_err_and(Failure::is_retryable) {
+            announce();
+            let gives_up = outages.lock().entry(request).or_default().note_failure(sent, Instant::now());
+            report.lock().gave_up |= gives_up;
+        } else {
+            outages.lock().entry(request).or_default().end(Instant::now());
+        }
+        attempted
+    }
+
     /// Prints one line about a response if the plan asks for it. `describe` formats a successful response.
     fn show<T>(&self, sent: &Attempted<T>, describe: impl FnOnce(&T) -> String) {
-        let Some(printer) = self.shared.plan.responses else { return };
+        if !self.shared.plan.is_verbose {
+            return;
+        }
         let response = sent.result.as_ref().map_or_else(|failure| format!("failed: {failure}"), describe);
         let at_s = self.shared.start.elapsed().as_secs_f64();
         let took_ms = sent.elapsed.as_secs_f64() * 1_000.0;
-        printer.narrate(&format!("{at_s:5.1} s  client {}  {response} ({took_ms:.1} ms)", self.client + 1));
+        self.shared.printer.narrate(&format!("{at_s:5.1} s  client {}  {response} ({took_ms:.1} ms)", self.client + 1));
     }
 
     /// Reads back this client's acknowledged orders and counts those that are missing, changed or unreadable. This also
     /// detects an order number assigned to two trades, because the stored order has only one of their keys.
     async fn verify_orders(&self) {
-        let mut budget = self.shared.plan.retry_budget;
         for record in &self.acknowledged {
-            let read = retrying(budget, || self.shared.frontend.get_order(record.number)).await;
+            if self.shared.report.lock().gave_up {
+                return;
+            }
+            let read = self.send(Request::OrderRead, || self.shared.frontend.get_order(record.number)).await;
             let mut report = self.shared.report.lock();
             report.add(Request::OrderRead, &read, self.shared.start.elapsed());
             let mismatch = match read.result {
@@ -196,10 +239,6 @@ impl Trader {
                     Some(format!("an acknowledged order is missing: {record}"))
                 }
                 Err(failure) => {
-                    // The read failed despite retries, so the service is probably down. Read the remaining orders
-                    // without retries, which would take too long.
-                    budget = Duration::ZERO;
-                    report.unverified += 1;
                     report.fail(Request::OrderRead, format!("cannot read order {}: {failure}", record.number));
                     None
                 }

@@ -290,6 +290,10 @@ impl LocalCluster {
 
     /// Returns the id of the leader among this cluster's replicas. Waits up to [`LEADER_TIMEOUT`] for an election.
     pub(crate) async fn leader(&self) -> Result<ReplicaId> {
+        self.context.printer.wait_for("a leader", self.poll_for_leader()).await
+    }
+
+    async fn poll_for_leader(&self) -> Result<ReplicaId> {
         let running = self.directory.all_running()?;
         let replicas: Vec<Replica> = running.values().filter_map(|process| self.client_of(process)).collect();
         let deadline = Instant::now() + LEADER_TIMEOUT;
@@ -311,7 +315,7 @@ impl LocalCluster {
             }
             sleep(PAUSE).await;
         }
-        bail!(CliError::new(Exit::Unavailable, format!("there is no leader; see: {}", hint::command("cluster status"))))
+        bail!(unavailable("there is no leader"))
     }
 
     /// Waits for the replicas to react to the loss of `victim` at `since` and returns the outcome.
@@ -348,8 +352,7 @@ impl LocalCluster {
         }
         let lines = results.into_iter().collect::<Result<Vec<_>, _>>()?;
         if lines.is_empty() {
-            let why = format!("all replicas are stopped or paused; see: {}", hint::command("cluster status"));
-            bail!(CliError::new(Exit::Unavailable, why));
+            bail!(unavailable("all replicas are stopped or paused"));
         }
         Ok(lines.join("\n"))
     }
@@ -469,6 +472,14 @@ impl LocalCluster {
         let address = address.to_string().parse().map_or(address, |ip| reachable(ip).into());
         Ok(self.context.frontend.caller().url(address, ""))
     }
+}
+
+/// The error for a cluster that cannot work for the reason `why`. A restart ends every fault that a user can inject.
+fn unavailable(why: &str) -> CliError {
+    CliError::new(
+        Exit::Unavailable,
+        format!("{why}; bring all processes back with: {}", hint::command("cluster restart")),
+    )
 }
 
 /// Fails with a usage error if the cluster has no process with this name.

@@ -47,7 +47,7 @@ use crate::output::terminal::Format;
 /// The terminal width that the help, the tour and the reports of `check` and `failover` must fit.
 pub const COLUMNS: usize = 80;
 /// A command that has waited this long prints a note about what it is waiting for.
-const SILENCE_MAX: Duration = Duration::from_secs(1);
+pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(1);
 
 /// A result that can be printed in both formats. `Serialize` is the JSON form.
 pub trait Report: Serialize {
@@ -73,11 +73,16 @@ impl Printer {
         if let Ok(done) = timeout(SILENCE_MAX, &mut work).await {
             return done;
         }
+        self.note_wait(what);
+        work.await
+    }
+
+    /// Prints what the command is waiting for.
+    pub fn note_wait(&self, what: &str) {
         // Print no note with JSON output, because a script may then parse stderr as JSON.
         if self.format == Format::Table {
             terminal::print_note(&format!("waiting for {what}"));
         }
-        work.await
     }
 
     /// Formats one result of a stream as a single line: `json` for JSON output, and the result of `text` otherwise.

@@ -350,7 +350,8 @@ function cureOf(node) {
 
 // The step that makes sense now: end a fault, or else cause the first one.
 function suggestion(faulty, leader) {
-  if (faulty) return `Press ${cureOf(faulty).replace(/^./, (it) => it.toUpperCase())} on ${nameOf(faulty)} to bring it back.`;
+  if (faulty)
+    return `Press ${cureOf(faulty).replace(/^./, (it) => it.toUpperCase())} on ${nameOf(faulty)} to bring it back.`;
   return leader ? "Kill the leader to see an election, or select another process in the diagram." : "";
 }
 
@@ -367,7 +368,8 @@ function showControls() {
   const current = nodes.find(isChosen) ?? faulty[0] ?? leader ?? nodes[0];
   if (!current) return;
   for (const node of nodes) node.ariaPressed = String(node === current);
-  if (!isBusy && !resultTimer) show(byId("playground-result"), html`${suggestion(faulty.find(isChosen) ?? faulty[0], leader)}`);
+  if (!isBusy && !resultTimer)
+    show(byId("playground-result"), html`${suggestion(faulty.find(isChosen) ?? faulty[0], leader)}`);
   const primary = current === leader && !faults ? "kill" : cureOf(current);
   const button = (verb) =>
     html`<button class="${verb === primary && "primary"}" data-key="${verb}" data-verb="${verb}">${verb}</button>`;

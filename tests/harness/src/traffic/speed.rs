@@ -95,6 +95,9 @@ impl Traffic {
 
     /// Returns the throughput of the first window that is fast enough, or else of the one that ends at the deadline.
     async fn wait_speed(&self, before: &Rates, faulty: &[Name], window: Duration, limit: Duration) -> Result<Speed> {
+        // Without a lease, a lookup takes a quorum round trip instead of a cache hit. The ratio of the two rates would
+        // only show how fast the clients are paced.
+        let has_all_holders = faulty.iter().all(|name| matches!(name, Name::Replica(_)));
         let mut samples = vec![self.sample()];
         loop {
             sleep(STEP).await;
@@ -104,7 +107,8 @@ impl Traffic {
                 for (((name, kind, _), rate), before) in now.counts.iter().zip(now.rates_since(start).0).zip(&before.0)
                 {
                     let share = rate / before.max(1.0);
-                    if share < speed.share && !faulty.iter().any(|faulty| faulty.to_string() == *name) {
+                    let is_compared = *kind == Counter::Trades || has_all_holders;
+                    if is_compared && share < speed.share && !faulty.iter().any(|faulty| faulty.to_string() == *name) {
                         let description = format!("{rate:.0} of {before:.0} {kind:?}/s at {name}").to_lowercase();
                         speed = Speed { share, description };
                     }

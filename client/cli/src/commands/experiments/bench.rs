@@ -2,7 +2,7 @@
 //!
 //! The requests come from [`crate::load::generator`], like those behind the figures in our documentation.
 
-use std::time::Duration;
+use std::{cell::Cell, time::Duration};
 
 use anyhow::{Result, ensure};
 use bazaar_protocol::limits::BATCH_TRADES_MAX;
@@ -14,6 +14,7 @@ use serde::Serialize;
 
 use super::stocks::{Policy, StockArgs};
 use crate::{
+    api::OUTAGE_TIMEOUT,
     context::Context,
     load::{
         generator::{Client, Sides, Target, Traffic, measure},
@@ -21,7 +22,11 @@ use crate::{
         stats::Errors,
         table::{ResultRow, results_table},
     },
-    output::{Report, counted, hint, terminal},
+    output::{
+        Report, SILENCE_MAX, counted,
+        exit::{CliError, Exit},
+        hint, terminal,
+    },
 };
 
 /// The upper bound of `--connections`. Each connection needs a local port, and Linux offers about 28,000 by default.
@@ -127,12 +132,23 @@ async fn warm_up_and_measure(context: &Context, args: &BenchArgs, stocks: Vec<St
         Kind::Mixed => Traffic::Market { trades_percent: 33 },
         Kind::Batch => Traffic::Batches { size: args.batch_size },
     };
-    let take_turn = async |client: &mut Client<'_>| traffic.take_turn(client, &stocks, Sides::Alternating).await;
+    let successes = Cell::new(0_u64);
+    let take_turn = async |client: &mut Client<'_>| {
+        traffic.take_turn(client, &stocks, Sides::Alternating).await.inspect(|_| successes.update(|count| count + 1))
+    };
     let progress = terminal::live_line(context.printer.format);
-    progress.set_message("warming up");
-    measure(&target, args.connections, Duration::from_secs(args.warm_up_s), &take_turn).await;
-    progress.set_message(format!("measuring for {} s", args.duration_s));
-    let results = measure(&target, args.connections, Duration::from_secs(args.duration_s), &take_turn).await;
+    let measuring = async {
+        progress.set_message("warming up");
+        measure(&target, args.connections, Duration::from_secs(args.warm_up_s), &take_turn).await;
+        progress.set_message(format!("measuring for {} s", args.duration_s));
+        measure(&target, args.connections, Duration::from_secs(args.duration_s), &take_turn).await
+    };
+    let announce =
+        || progress.suspend(|| context.printer.note_wait(&format!("{} to serve requests", context.frontend.url())));
+    let results = tokio::select! {
+        results = measuring => results,
+        error = until_stalled(&successes, announce) => return Err(error.into()),
+    };
     progress.finish_and_clear();
     Ok(BenchReport {
         kind: args.kind,
@@ -142,4 +158,20 @@ async fn warm_up_and_measure(context: &Context, args: &BenchArgs, stocks: Vec<St
         latency: results.latencies.summary(),
         errors: results.errors,
     })
+}
+
+/// Returns once `successes` has stood still for [`OUTAGE_TIMEOUT`], and calls `announce` early in each such pause. It
+/// polls, so that the measured requests need no timers for this.
+async fn until_stalled(successes: &Cell<u64>, announce: impl Fn()) -> CliError {
+    let mut stalled_for = Duration::ZERO;
+    while stalled_for < OUTAGE_TIMEOUT {
+        let before = successes.get();
+        tokio::time::sleep(SILENCE_MAX).await;
+        stalled_for = if successes.get() == before { stalled_for + SILENCE_MAX } else { Duration::ZERO };
+        if stalled_for == SILENCE_MAX {
+            announce();
+        }
+    }
+    let message = format!("no request succeeded for {} s; see {}", stalled_for.as_secs(), hint::quoted("status"));
+    CliError::new(Exit::Unavailable, message)
 }

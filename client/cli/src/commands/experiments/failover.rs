@@ -320,7 +320,7 @@ impl Experiment<'_> {
         let leader = wait_healthy(&self.replicas).await?;
         let victim = self.choose_victim(number, leader, seed);
 
-        let mut load = Load::start(&self.context.frontend, plan).await?;
+        let mut load = Load::start(&self.context.frontend, self.context.printer, plan).await?;
         let start = load.now_ms();
         load.wait_for_trades(1).await?;
         sleep(HEALTHY_TIME).await;

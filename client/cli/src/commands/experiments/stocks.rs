@@ -15,6 +15,7 @@ use stock_bazaar::{
     retry::{Attempted, retrying},
     types::StockChange,
 };
+use tokio::time::timeout;
 
 use crate::{
     api::{
@@ -38,6 +39,8 @@ const RANDOM_DIGITS: usize = 6;
 const QUANTITY: u64 = 1_000_000_000;
 /// How long to retry adding or removing a stock. This is long enough to outlast a normal failover.
 const RETRY_BUDGET: Duration = Duration::from_secs(3);
+/// How long the cleanup may take. If an outage has ended the experiment, the user has already waited for one timeout.
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Clone, Args)]
 #[group(multiple = false)]
@@ -101,7 +104,8 @@ impl StockArgs {
         experiment: impl AsyncFnOnce(Vec<StockName>) -> Result<T>,
     ) -> Result<T> {
         let frontend = &context.frontend;
-        let listed = frontend.retry_for(wait).get_stocks().await.map_err(|failure| explained(frontend, &failure))?.data;
+        let listed = context.wait_for(frontend.retry_for(wait).get_stocks()).await;
+        let listed = listed.map_err(|failure| explained(frontend, &failure))?.data;
         if policy != Policy::ReadOnly {
             frontend.must_permit_trades().await?;
         }
@@ -151,7 +155,11 @@ impl StockArgs {
         }
         let count = if policy == Policy::Own { 1 } else { 10 };
         let is_required = self.own_stocks || policy == Policy::Own;
-        match OwnStocks::add(context, second_frontend, count).await {
+        match context
+            .printer
+            .wait_for("the temporary stocks to be added", OwnStocks::add(context, second_frontend, count))
+            .await
+        {
             Ok(own) => Ok(Some(own)),
             Err(error) if Exit::of(&error) == Exit::Interrupted => Err(error),
             // A short outage must not make an experiment trade the user's stocks.
@@ -266,17 +274,19 @@ impl<'a> OwnStocks<'a> {
     /// Removes all stocks that were added. If a removal fails, this only prints a note, because an error would hide the
     /// result of the experiment.
     async fn remove(self) {
-        let removals = join_all(self.names.iter().map(|name| self.change(*name, ListingChange::Remove))).await;
-        for (name, removal) in self.names.iter().zip(removals) {
-            if let Err(failure) = removal.result
+        let remove = async |name: &StockName| {
+            let removal = timeout(REMOVAL_TIMEOUT, self.change(*name, ListingChange::Remove)).await;
+            if let Err(failure) = removal.map_or(Err(Failure::Timeout), |removal| removal.result)
                 && failure.kind() != Some(ErrorKind::StockNotFound)
             {
-                print_note(&format!(
-                    "cannot remove a stock ({failure}); try again with: {}",
-                    hint::command(format!("stocks remove {name}"))
-                ));
+                let command = hint::command(format!("stocks remove {name}"));
+                print_note(&format!("cannot remove a temporary stock ({failure}); try again with: {command}"));
             }
-        }
+        };
+        self.context
+            .printer
+            .wait_for("the temporary stocks to be removed", join_all(self.names.iter().map(remove)))
+            .await;
     }
 
     /// Sends a stock change to the catalog, retrying for up to [`RETRY_BUDGET`].

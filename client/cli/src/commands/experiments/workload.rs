@@ -8,6 +8,7 @@ use tokio::signal::unix::SignalKind;
 
 use super::stocks::{Needs, Policy, StockArgs};
 use crate::{
+    api::OUTAGE_TIMEOUT,
     commands::WAIT_S_MAX,
     context::Context,
     load::{Load, Plan, record::RecordFile},
@@ -66,8 +67,9 @@ pub struct WorkloadArgs {
     #[arg(long, default_value_t = 120, value_name = "SECONDS",
           value_parser = clap::value_parser!(u64).range(..=WAIT_S_MAX))]
     pub deadline_s: u64,
-    /// How long to retry a failed request, in seconds.
-    #[arg(long, default_value_t = 60, value_name = "SECONDS",
+    /// How long to retry a failed request, in seconds. The workload stops if the cluster is unavailable for this long, or
+    /// for the default time if that is longer.
+    #[arg(long, default_value_t = OUTAGE_TIMEOUT.as_secs(), value_name = "SECONDS",
           value_parser = clap::value_parser!(u64).range(..=WAIT_S_MAX))]
     pub retry_s: u64,
     /// Append each acknowledged order to this file, for 'bazaar check --records'.
@@ -102,9 +104,9 @@ pub async fn run(context: &Context, args: WorkloadArgs) -> Result<()> {
             retry_budget,
             records: args.records.as_deref().map(RecordFile::open).transpose()?,
             progress: lookups.filter(|_| !args.verbose).map(|steps| progress_bar(context.printer.format, steps)),
-            responses: if args.verbose { Some(context.printer) } else { None },
+            is_verbose: args.verbose,
         };
-        Load::start(&context.frontend, plan).await?.finish(&mut signals).await
+        Load::start(&context.frontend, context.printer, plan).await?.finish(&mut signals).await
     };
     let policy = if args.prob > 0.0 { Policy::Ask } else { Policy::ReadOnly };
     let (report, signal) = args.stocks.run(context, Needs { wait: retry_budget, ..policy.into() }, workload).await?;

@@ -9,24 +9,25 @@ use bazaar_protocol::{
     config::{ClusterConfig, ReplicaConfig},
 };
 use clap::{Args, Subcommand};
-use futures::future::join_all;
+use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
 use serde::Serialize;
 
 use crate::{
     api::{
+        OUTAGE_TIMEOUT,
         admin::{Replica, configured, must_be_permitted},
         catch_up, election,
     },
     context::Context,
     output::{
-        Report,
+        Printer, Report,
         exit::{CliError, Exit, Failure, with_hint},
         hint, or_dash, table, table_text, terminal, verdict_cell,
     },
 };
 use stock_bazaar::retry::retrying;
 
-/// How long to retry a change during an election or another change.
+/// How long to retry a change while the leader is busy with another one.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a new member may take to copy the leader's data.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3_600);
@@ -137,7 +138,7 @@ pub async fn run(context: &Context, args: MembersArgs) -> Result<()> {
     let cluster = Cluster::new(context)?;
     // List the members even before a change. This fails immediately if no replica responds or access is denied, whereas
     // the change would first wait for a leader.
-    let listed = cluster.list().await?;
+    let listed = context.printer.wait_for("the replicas to respond", cluster.list()).await?;
     if !matches!(args.command, MembersCommand::List) {
         context.must_match_url().await?;
     }
@@ -210,6 +211,7 @@ pub async fn must_be_expendable(context: &Context, id: ReplicaId) -> Result<()> 
 struct Cluster {
     config: ClusterConfig,
     replicas: Vec<Replica>,
+    printer: Printer,
 }
 
 impl Cluster {
@@ -217,7 +219,7 @@ impl Cluster {
     fn new(context: &Context) -> Result<Self> {
         let config = context.cluster()?;
         let replicas = Replica::all(&config, context.frontend.caller());
-        Ok(Self { config, replicas })
+        Ok(Self { config, replicas, printer: context.printer })
     }
 
     /// Asks the leader for the members, or any replica if there is no leader.
@@ -245,8 +247,10 @@ impl Cluster {
     /// Finds a ready leader. If there is none, the error says why.
     async fn leader(&self) -> Result<&Replica> {
         let mut why = "there is no leader".to_owned();
-        for replica in self.replicas.iter().rev() {
-            match replica.health().await {
+        // Ask all at once, because a request to a paused replica hangs until it times out.
+        let mut healths: FuturesUnordered<_> = self.replicas.iter().map(async |it| (it, it.health().await)).collect();
+        while let Some((replica, health)) = healths.next().await {
+            match health {
                 Ok(health) if health.role == Role::Leader && health.ready => return Ok(replica),
                 Err(failure) if failure.is_denied() => {
                     why = format!("replica {} may be the leader: {}", replica.id, with_hint(&failure))
@@ -285,11 +289,13 @@ impl Cluster {
             bail!("replica {id} is not a member; add it with: {}", hint::command(format!("members add {id}")));
         }
         // The operator has usually just started it.
-        let health = retrying(START_TIMEOUT, || replica.health()).await.result.map_err(|failure| {
-            let why =
-                format!("replica {id} is not responding ({failure}); start it with an empty data directory first");
-            CliError::caused_by(&failure, why)
-        })?;
+        let health = retrying(START_TIMEOUT, || replica.health());
+        let health =
+            self.printer.wait_for(&format!("replica {id} to start"), health).await.result.map_err(|failure| {
+                let why =
+                    format!("replica {id} is not responding ({failure}); start it with an empty data directory first");
+                CliError::caused_by(&failure, why)
+            })?;
         // If the replica is a learner, an earlier replacement was interrupted, and this one resumes it.
         if health.has_no_data() || health.role == Role::Learner {
             return Ok(());
@@ -361,10 +367,11 @@ impl Cluster {
         self.ask_leader(async |leader| leader.change_members(change).await).await
     }
 
-    /// Sends a request to the leader. It retries for up to [`CHANGE_TIMEOUT`] while there is no leader, or while
-    /// another membership change is in progress.
+    /// Sends a request to the leader. It retries for up to [`OUTAGE_TIMEOUT`] while there is no leader, and for up to
+    /// [`CHANGE_TIMEOUT`] while another membership change is in progress.
     async fn ask_leader(&self, request: impl AsyncFn(&Replica) -> Result<Members, Failure>) -> Result<Members> {
         let began = Instant::now();
+        let mut had_leader_at = began;
         let mut has_noted = false;
         loop {
             let why = match self.leader().await {
@@ -372,10 +379,13 @@ impl Cluster {
                 Ok(leader) => match request(leader).await {
                     Ok(members) => return Ok(members),
                     Err(failure) if !is_retryable(&failure) => bail!(failure),
-                    Err(failure) => failure.to_string(),
+                    Err(failure) => {
+                        had_leader_at = Instant::now();
+                        failure.to_string()
+                    }
                 },
             };
-            if began.elapsed() > CHANGE_TIMEOUT {
+            if began.elapsed() > CHANGE_TIMEOUT || had_leader_at.elapsed() > OUTAGE_TIMEOUT {
                 let message = format!("cannot change the membership: {why}; see {}", hint::quoted("status"));
                 bail!(CliError::new(Exit::Unavailable, message));
             }

@@ -37,6 +37,13 @@ pub struct ReadyArgs {
     live: bool,
 }
 
+impl ReadyArgs {
+    /// Whether the command probes a single process, rather than asking whether the cluster accepts trades.
+    pub(crate) fn is_about_one_process(&self) -> bool {
+        self.process.is_some() || self.live
+    }
+}
+
 /// The report of `bazaar ready`. It is printed only if the process at `url` has passed the check.
 #[derive(Debug, Serialize)]
 struct ReadyReport {

@@ -50,7 +50,7 @@ use report::{Cache, Measurements, SweepReport};
 
 use super::stocks::{Needs, Policy, StockArgs};
 use crate::{
-    api::frontend::Frontend,
+    api::{OUTAGE_TIMEOUT, frontend::Frontend},
     context::Context,
     load::{
         Load, Plan,
@@ -72,7 +72,6 @@ const REPEATS_MAX: u64 = 100;
 const WARM_UP_LOOKUPS: u64 = 100;
 /// Timeout for one measurement's lookups. Exceeding it fails the sweep.
 const MEASUREMENT_TIME_MAX: Duration = Duration::from_secs(600);
-const RETRY_BUDGET: Duration = Duration::from_secs(10);
 
 const EXAMPLES: &str = "\
 Examples:
@@ -122,7 +121,7 @@ pub async fn run(context: &Context, args: SweepArgs) -> Result<()> {
     let uncached = args.url_uncached.as_deref().map(|url| context.at(url)).transpose()?;
     let uncached = uncached.as_ref().map(|context| &context.frontend);
     let sweep = async |stocks| measure(context, uncached, &args, stocks).await;
-    let needs = Needs { policy: Policy::OwnOrAsk, second_frontend: uncached, wait: RETRY_BUDGET };
+    let needs = Needs { policy: Policy::OwnOrAsk, second_frontend: uncached, wait: OUTAGE_TIMEOUT };
     let report = args.stocks.run(context, needs, sweep).await?;
     context.printer.print(&report);
     if let Some(directory) = &args.out {
@@ -155,7 +154,7 @@ async fn measure(
         probability: f64::from(percent) / 100.0,
         seed,
         time_limit: Some(MEASUREMENT_TIME_MAX),
-        retry_budget: RETRY_BUDGET,
+        retry_budget: OUTAGE_TIMEOUT,
         ..Plan::default()
     };
     let mut frontends = BTreeMap::from([(Cache::On, &context.frontend)]);
@@ -164,7 +163,7 @@ async fn measure(
     for (cache, frontend) in &frontends {
         progress.set_message(format!("warming up, {}", cache.name()));
         // The warm-up trades after 50 % of its lookups, with the seed 0. Its results are discarded.
-        run_load(frontend, *cache, plan(WARM_UP_LOOKUPS * args.clients, 50, 0), &mut signals).await?;
+        run_load(context, frontend, *cache, plan(WARM_UP_LOOKUPS * args.clients, 50, 0), &mut signals).await?;
         points.extend(args.probs.iter().map(|percent| ((*percent, *cache), Measurements::default())));
     }
     // Interleave the runs so that background load affects all points equally.
@@ -173,7 +172,7 @@ async fn measure(
             let step = format!("{percent} % trades, {}, repeat {repeat} of {}", cache.name(), args.repeats);
             progress.set_message(step.clone());
             let plan = plan(args.requests, *percent, args.seed.wrapping_add(repeat));
-            measurements.add(&run_load(frontends[cache], *cache, plan, &mut signals).await.context(step)?);
+            measurements.add(&run_load(context, frontends[cache], *cache, plan, &mut signals).await.context(step)?);
         }
     }
     progress.finish_and_clear();
@@ -185,8 +184,14 @@ async fn measure(
 
 /// Runs one load to completion. Fails if the load is interrupted or finds a problem, or if the responses show that the
 /// frontend's cache setting does not match `cache`.
-async fn run_load(frontend: &Frontend, cache: Cache, plan: Plan, signals: &mut Signals) -> Result<LoadReport> {
-    let (report, signal) = Load::start(frontend, plan).await?.finish(signals).await?;
+async fn run_load(
+    context: &Context,
+    frontend: &Frontend,
+    cache: Cache,
+    plan: Plan,
+    signals: &mut Signals,
+) -> Result<LoadReport> {
+    let (report, signal) = Load::start(frontend, context.printer, plan).await?.finish(signals).await?;
     ensure!(signal.is_none(), CliError::new(Exit::Interrupted, "interrupted; there are no results"));
     if let Some(problem) = report.problem_summary() {
         // Print the report, without colour, because it has the details and the keys of trades with an unknown outcome.

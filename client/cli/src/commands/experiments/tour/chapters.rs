@@ -127,7 +127,7 @@ impl Tour<'_> {
         // case, because their orders are permanent.
         let pause = if self.guard.is_some() { Duration::ZERO } else { PAUSE_FOR_USER };
         let plan = Plan { stocks: vec![self.stock], clients: CLIENTS, probability: 1.0, pause, ..Plan::default() };
-        let mut clients = Load::start(&self.context.frontend, plan).await?;
+        let mut clients = Load::start(&self.context.frontend, self.context.printer, plan).await?;
         clients.wait_for_trades(TRADES_MIN).await?;
         let killed = self.kill(leader).await?;
         clients.wait_for_trades(TRADES_MIN).await?;

@@ -32,7 +32,10 @@ use tokio::{
 };
 
 use crate::{
-    api::admin::{Replica, configured, must_be_permitted},
+    api::{
+        OUTAGE_TIMEOUT,
+        admin::{Replica, configured, must_be_permitted},
+    },
     context::Context,
     output::{
         exit::{CliError, Exit, Failure},
@@ -40,8 +43,6 @@ use crate::{
     },
 };
 
-/// How long to keep looking for a replica that can make a backup. This is long enough for an election.
-const CHOICE_TIMEOUT: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(100);
 /// Gives up on a replica that sends nothing for this long. The whole transfer may take longer.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
@@ -61,10 +62,13 @@ pub(super) async fn take(
 ) -> Result<Verified> {
     let config = context.cluster()?;
     let caller = context.frontend.caller();
-    let (id, response) = match replica {
-        Some(id) => (id, request(&config, caller, id).await?),
-        None => request_any(&config, caller).await?,
+    let requesting = async {
+        match replica {
+            Some(id) => Ok((id, request(&config, caller, id).await?)),
+            None => request_any(&config, caller).await,
+        }
     };
+    let (id, response) = context.printer.wait_for("a replica to start the backup", requesting).await?;
     receive(response, write).await.with_context(|| format!("the backup from replica {id} failed"))
 }
 
@@ -75,7 +79,7 @@ async fn request(config: &ClusterConfig, caller: &Caller, id: ReplicaId) -> Resu
 }
 
 /// Asks each replica in turn for a backup, until one agrees. A replica refuses unless it has all acknowledged
-/// orders. While the cluster is unavailable, this retries for [`CHOICE_TIMEOUT`].
+/// orders. While the cluster is unavailable, this retries for [`OUTAGE_TIMEOUT`].
 async fn request_any(config: &ClusterConfig, caller: &Caller) -> Result<(ReplicaId, Response)> {
     let replicas = Replica::all(config, caller);
     let started = Instant::now();
@@ -100,7 +104,7 @@ async fn request_any(config: &ClusterConfig, caller: &Caller) -> Result<(Replica
                 Err(refused) => error = refused,
             }
         }
-        if Exit::of(&error) != Exit::Unavailable || started.elapsed() >= CHOICE_TIMEOUT {
+        if Exit::of(&error) != Exit::Unavailable || started.elapsed() >= OUTAGE_TIMEOUT {
             return Err(error);
         }
         sleep(PAUSE).await;

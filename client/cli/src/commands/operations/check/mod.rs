@@ -12,7 +12,7 @@
 //! reports 103. The check waits until both have at least 103, and then compares their digests up to order 103, whatever
 //! has been traded since.
 //!
-//! Start reading at the function `check`, which runs the steps in order.
+//! Start reading at [`rows`], which runs the steps in order.
 
 pub mod audit;
 pub mod replicas;
@@ -28,15 +28,14 @@ use audit::OrderAudit;
 use bazaar_protocol::{Address, config::ReadConsistency, limits::PAGE_ORDERS_MAX};
 use clap::Args;
 use futures::future::{join, join_all};
-use stock_bazaar::{
-    retry::retrying,
-    types::{EventFilter, OrderFilter},
-};
+use replicas::OrderCounts;
+use stock_bazaar::{retry::retrying, types::EventFilter};
 use stocks::{Inventories, Inventory, Rebuilt, StockCopies};
 use tokio::time::Instant;
 
 use crate::{
     api::{
+        OUTAGE_TIMEOUT,
         admin::{Replica, must_be_connected, must_be_permitted, stocks_at},
         frontend::{Frontend, explained},
     },
@@ -54,8 +53,6 @@ const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(30);
 /// If the copies of the stocks differ and none of them changes for this long, the check stops waiting and fails.
 const SETTLED_AFTER: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(200);
-/// How long to retry the read of one page, for example during an election.
-const PAGE_RETRY_BUDGET: Duration = Duration::from_secs(30);
 
 const EXAMPLES: &str = "\
 Examples:
@@ -76,7 +73,9 @@ pub struct CheckArgs {
 
 /// Runs `bazaar check`: prints the result of every check, and fails if any failed.
 pub async fn run(context: &Context, args: CheckArgs) -> Result<()> {
-    let report = CheckReport::new(rows(context, &args).await?);
+    let report = CheckReport::new(
+        context.printer.wait_for("the orders and stocks of all processes", rows(context, &args)).await?,
+    );
     context.printer.print(&report);
     if !report.ok {
         bail!("some checks failed; see the rows marked FAIL");
@@ -89,9 +88,29 @@ pub async fn rows(context: &Context, args: &CheckArgs) -> Result<Vec<Row>> {
     let config = context.cluster()?;
     let (mut records, recorded_cluster) =
         args.records.as_deref().map_or_else(|| Ok((Records::new(), None)), read_records)?;
-    // Records from another cluster would all be reported as lost orders. So drop them, and keep one failed row in
-    // `foreign` that reports the real cause.
-    let mut foreign = None;
+    let frontend = &context.frontend;
+    let all = Replica::all(&config, frontend.caller());
+    let counts = order_counts(frontend, &all).await?;
+    let reachable: Vec<Replica> =
+        all.iter().zip(&counts).filter(|(_, (_, count))| count.is_ok()).map(|(replica, _)| replica.clone()).collect();
+    let mut rows = vec![replicas::reachable_row(&counts, args.allow_unreachable)];
+
+    // This read shows whether the cluster is available, so that no later step waits for it again. Retries bridge an
+    // election, which cannot succeed while most replicas are down. One attempt is still worthwhile: the frontend may
+    // reach replicas that this machine cannot.
+    let retry_budget = if 2 * reachable.len() > all.len() { OUTAGE_TIMEOUT } else { Duration::ZERO };
+    let newest = match retrying(retry_budget, || frontend.newest_order()).await.result {
+        Ok(newest) => newest,
+        Err(failure) if failure.is_denied() => return Err(explained(frontend, &failure)),
+        Err(failure) => {
+            rows.extend(replicas::comparison_rows(&reachable, &counts, Duration::ZERO).await);
+            rows.push(unreadable_row(frontend, 0, &failure));
+            return Ok(rows);
+        }
+    };
+    rows.extend(replicas::comparison_rows(&reachable, &counts, AGREEMENT_TIMEOUT).await);
+
+    // Records from another cluster would all be reported as lost orders. So drop them, and report the real cause.
     if let Some(recorded) = recorded_cluster
         && let Some(current) = context.frontend.cluster_id().await
         && recorded != current
@@ -99,87 +118,64 @@ pub async fn rows(context: &Context, args: &CheckArgs) -> Result<Vec<Row>> {
         && !current.starts_with(bazaar_protocol::api::RESTORED_CLUSTER)
     {
         let details = format!("they belong to cluster {recorded}, but this is cluster {current}; start a new file");
-        foreign = Some(Row::fail("records belong to this cluster", details));
+        rows.insert(0, Row::fail("records belong to this cluster", details));
         records.clear();
     }
-    let all = Replica::all(&config, context.frontend.caller());
-    must_have_access(&context.frontend, &all).await?;
-    must_be_connected(&join_all(all.iter().map(Replica::health)).await)?;
-    let rows = check(&context.frontend, &config.catalog.service, &all, records, args.allow_unreachable).await;
+    // The inventories are read before the events, so that every event that they include is found.
+    let inventories = read_inventories(&reachable).await;
+    let mut audit = OrderAudit::new(records);
+    let mut rebuilt = Rebuilt::new(&inventories);
+    match read_feed(frontend, newest, &mut audit, &mut rebuilt).await {
+        Ok(()) => {
+            rows.extend(audit.rows(replicas::known(&counts).max().unwrap_or(0)));
+            rows.push(rebuilt.row());
+            rows.push(agreement_row(frontend, &config.catalog.service, &reachable, &inventories).await);
+            rows.extend(replicas::audit_rows(&reachable).await);
+        }
+        Err(failure) => rows.push(unreadable_row(frontend, audit.last_number(), &failure)),
+    }
     // A token that is bound to one account sees only that account's events, so what it misses is not a fault in the
     // data.
     if rows.iter().any(|row| !row.passed) && context.frontend.sees_all_orders().await == Ok(false) {
         let message = "not permitted to read the orders of all accounts; use a --token that is not bound to one";
         bail!(CliError::new(Exit::Refused, message));
     }
-    Ok(foreign.into_iter().chain(rows).collect())
+    Ok(rows)
 }
 
-/// Fails if the replicas or the frontend deny access. Otherwise a missing certificate or token would be reported as a
-/// fault in the data.
-async fn must_have_access(frontend: &Frontend, replicas: &[Replica]) -> Result<()> {
+/// Asks each replica how many orders it has. Fails if they deny access or one is isolated, which would otherwise be
+/// reported as a fault in the data.
+async fn order_counts(frontend: &Frontend, all: &[Replica]) -> Result<OrderCounts> {
     // A cluster without TLS has neither certificates nor tokens, so it denies nothing.
-    if !frontend.access().connector().is_on() {
-        return Ok(());
-    }
-    must_be_permitted(&join_all(replicas.iter().map(Replica::members)).await)?;
-    // Read only the first order, to find out whether the frontend accepts the token.
-    match frontend.list_orders(&OrderFilter::default()).next_page(1).await.map_err(Failure::from) {
-        Err(failure) if failure.is_denied() => Err(explained(frontend, &failure)),
-        _ => Ok(()),
-    }
+    let guarded = if frontend.access().connector().is_on() { all } else { &[] };
+    let (members, healths, counts) = tokio::join!(
+        join_all(guarded.iter().map(Replica::members)),
+        join_all(all.iter().map(Replica::health)),
+        replicas::order_counts(all)
+    );
+    must_be_permitted(&members)?;
+    must_be_connected(&healths)?;
+    Ok(counts)
+}
+
+/// The row that reports a failed read of the orders after the number `last`.
+fn unreadable_row(frontend: &Frontend, last: u64, failure: &Failure) -> Row {
+    let status = hint::quoted("status");
+    Row::fail(
+        "orders can be read",
+        format!("cannot read the orders after {last} from {}: {failure}; see {status}", frontend.url()),
+    )
 }
 
 /// Reads a file that `bazaar workload --records` has written. Returns its orders and the id of their cluster.
 fn read_records(path: &Path) -> Result<(Records, Option<String>)> {
     let shown = path.display();
+    if matches!(path.try_exists(), Ok(false)) {
+        let workload = hint::command("workload").arguments(format!("--records {}", hint::path_word(path)));
+        bail!("cannot read records {shown}: the file does not exist; create it with: {workload}");
+    }
     let text = std::fs::read_to_string(path).with_context(|| format!("cannot read records {shown}"))?;
     parse_records(&text).with_context(|| format!("invalid records {shown}"))
-}
-
-/// Runs all checks on the reachable replicas, and returns one row for each check.
-async fn check(
-    frontend: &Frontend,
-    catalog: &Address,
-    all: &[Replica],
-    records: Records,
-    allow_unreachable: bool,
-) -> Vec<Row> {
-    let counts = replicas::order_counts(all).await;
-    let mut rows = vec![replicas::reachable_row(&counts, allow_unreachable)];
-    let reachable: Vec<Replica> =
-        all.iter().zip(&counts).filter(|(_, (_, count))| count.is_ok()).map(|(replica, _)| replica.clone()).collect();
-    let known = || counts.iter().filter_map(|(_, count)| count.as_ref().ok().copied());
-    let most = known().max().unwrap_or(0);
-    // `most` is the highest order count of any replica, and `common` is the lowest. Compare the digests up to `most` if
-    // all replicas get that far, and otherwise up to the orders that all of them have.
-    if let Some(common) = known().min() {
-        let same_count = replicas::same_count_row(&reachable, most, AGREEMENT_TIMEOUT).await;
-        rows.push(replicas::digest_row(&reachable, if same_count.passed { most } else { common }).await);
-        rows.push(same_count);
-    }
-    // The inventories are read before the events, so that every event that they include is found.
-    let inventories = read_inventories(&reachable).await;
-    let mut audit = OrderAudit::new(records);
-    let mut rebuilt = Rebuilt::new(&inventories);
-    // Retries bridge an election, which cannot succeed while most replicas are down. One attempt is still worthwhile:
-    // the frontend may reach replicas that this machine cannot.
-    let leader_timeout = if 2 * reachable.len() > all.len() { PAGE_RETRY_BUDGET } else { Duration::ZERO };
-    if let Err(failure) = read_feed(frontend, leader_timeout, &mut audit, &mut rebuilt).await {
-        let details = format!(
-            "cannot read the orders after {} from {}: {failure}; see {}",
-            audit.last_number(),
-            frontend.url(),
-            hint::quoted("status")
-        );
-        rows.push(Row::fail("orders can be read", details));
-        return rows;
-    }
-    rows.extend(audit.rows(most));
-    rows.push(rebuilt.row());
-    rows.push(agreement_row(frontend, catalog, &reachable, &inventories).await);
-    rows.extend(replicas::audit_rows(&reachable).await);
-    rows
 }
 
 /// Compares all copies of the stocks, and retries while a lagging copy can still catch up. `earlier` has
@@ -189,6 +185,7 @@ async fn agreement_row(frontend: &Frontend, catalog: &Address, reachable: &[Repl
     // The copies from the previous round, and the time since which they have not changed.
     let mut previous: Option<(StockCopies, Instant)> = None;
     loop {
+        let asked = Instant::now();
         let copies = read_stocks(frontend, catalog, reachable).await;
         let row = stocks::agreement(earlier, &copies);
         let now = Instant::now();
@@ -196,7 +193,9 @@ async fn agreement_row(frontend: &Frontend, catalog: &Address, reachable: &[Repl
             Some((same, since)) if *same == copies => *since,
             _ => now,
         };
-        if row.passed || now >= deadline || now - since >= SETTLED_AFTER {
+        // A process that hangs would use up its timeout again in the next round.
+        let has_timed_out = now - asked >= OUTAGE_TIMEOUT;
+        if row.passed || has_timed_out || now >= deadline || now - since >= SETTLED_AFTER {
             return row;
         }
         previous = Some((copies, since));
@@ -206,15 +205,14 @@ async fn agreement_row(frontend: &Frontend, catalog: &Address, reachable: &[Repl
 
 /// Passes all events to `rebuilt`, and their orders to `audit`. Stops once it has seen what existed at the start,
 /// because clients may add events faster than this can read them.
-/// Retries the first request for up to `leader_timeout`.
+/// `newest` is the number of the last order at that time.
 async fn read_feed(
     frontend: &Frontend,
-    leader_timeout: Duration,
+    newest: u64,
     audit: &mut OrderAudit,
     rebuilt: &mut Rebuilt<'_>,
 ) -> Result<(), Failure> {
-    let newest = retrying(leader_timeout, || frontend.newest_order()).await.result?;
-    let mut pages = frontend.retry_for(PAGE_RETRY_BUDGET).list_events(&EventFilter::default());
+    let mut pages = frontend.retry_for(OUTAGE_TIMEOUT).list_events(&EventFilter::default());
     while (pages.cursor().unwrap_or(0) < rebuilt.needed() || audit.last_number() < newest)
         && let Some(page) = pages.next_page(PAGE_ORDERS_MAX).await?
     {

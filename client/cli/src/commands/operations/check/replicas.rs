@@ -46,8 +46,21 @@ pub fn reachable_row(counts: &OrderCounts, allow_unreachable: bool) -> Row {
     if enough { Row::pass(NAME, text) } else { Row::fail(NAME, text) }
 }
 
+/// The counts of the replicas that responded.
+pub fn known(counts: &OrderCounts) -> impl Iterator<Item = u64> {
+    counts.iter().filter_map(|(_, count)| count.as_ref().ok().copied())
+}
+
+/// Waits up to `timeout` until all `reachable` replicas have reached the highest of the `counts`, and compares their
+/// digests at that order. If some do not get that far, it compares the orders that all of them have.
+pub async fn comparison_rows(reachable: &[Replica], counts: &OrderCounts, timeout: Duration) -> Vec<Row> {
+    let Some((common, most)) = known(counts).min().zip(known(counts).max()) else { return Vec::new() };
+    let same_count = same_count_row(reachable, most, timeout).await;
+    vec![digest_row(reachable, if same_count.passed { most } else { common }).await, same_count]
+}
+
 /// Checks that all replicas have the same digest, which is a hash over the orders up to `number`.
-pub async fn digest_row(replicas: &[Replica], number: u64) -> Row {
+async fn digest_row(replicas: &[Replica], number: u64) -> Row {
     let digests = join_all(replicas.iter().map(async |replica| (replica.id, replica.digest(number).await)));
     compare_digests(number, &digests.await)
 }
@@ -78,7 +91,7 @@ fn compare_digests(number: u64, digests: &[(ReplicaId, Result<DigestView, Failur
 
 /// Checks that every replica reaches at least `most` orders within `timeout`. It does not require equal counts, because
 /// the counts are rarely equal while clients trade.
-pub async fn same_count_row(replicas: &[Replica], most: u64, timeout: Duration) -> Row {
+async fn same_count_row(replicas: &[Replica], most: u64, timeout: Duration) -> Row {
     const NAME: &str = "replicas have the same number of orders";
     let deadline = Instant::now() + timeout;
     loop {

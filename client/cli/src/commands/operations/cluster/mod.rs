@@ -384,8 +384,9 @@ async fn status(cluster: &LocalCluster) -> Result<()> {
     for name in names.into_iter().filter(|name| matches!(name, Name::Frontend(_))) {
         frontends.push(cluster.url_of(name, "public", &config).await?);
     }
-    let report =
-        status::collect(&context.at(&frontends[0])?, &config, status::FirstFrontend::Expected, &frontends[1..]).await;
+    let first = context.at(&frontends[0])?;
+    let report = status::collect(&first, &config, status::FirstFrontend::Expected, &frontends[1..]);
+    let report = context.printer.wait_for("all processes to respond", report).await;
     let verdict = report.verdict();
     context.printer.print(&ClusterStatus { processes, cluster: Some(report) });
     verdict

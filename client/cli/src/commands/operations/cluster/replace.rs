@@ -27,6 +27,8 @@ pub(super) async fn replace(cluster: &LocalCluster, id: ReplicaId) -> Result<()>
     configured(&config, id)?;
     let name = Name::Replica(id);
     ensure!(directory.is_bootstrapped(), "the cluster in {} was never ready; start it first", directory.path.display());
+    // Without a leader, every step below would wait in vain.
+    cluster.leader().await?;
     // The lock covers the check too. Otherwise two commands could each count on the replica that the other one empties.
     let lock = directory.lock().await?;
     // If the replica is already waiting with an empty directory, an earlier replacement was interrupted. Then skip the

@@ -34,7 +34,7 @@ struct FollowedEntry<'a> {
 /// the start, or if access is denied.
 pub(super) async fn run(context: &Context, args: &LogArgs) -> Result<()> {
     let candidates = candidates(context, args.replica)?;
-    let (mut replica, mut health) = choose(&candidates).await?;
+    let (mut replica, mut health) = context.printer.wait_for("the replicas to respond", choose(&candidates)).await?;
     // `newest` gives the index after which the last `--limit` committed entries begin.
     let newest = |health: &Health| health.committed.unwrap_or(0).saturating_sub(args.limit);
     let mut after = args.after.unwrap_or_else(|| newest(&health));

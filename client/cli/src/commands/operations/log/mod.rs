@@ -195,7 +195,7 @@ fn candidates(context: &Context, replica: Option<ReplicaId>) -> Result<Vec<Repli
 /// Prints a part of the log of a running replica.
 async fn show(context: &Context, args: &LogArgs) -> Result<()> {
     let candidates = candidates(context, args.replica)?;
-    let (replica, health) = choose(&candidates).await?;
+    let (replica, health) = context.printer.wait_for("the replicas to respond", choose(&candidates)).await?;
     let last = health.last_log_index.unwrap_or(0);
     let start = args.after.unwrap_or(last.saturating_sub(args.limit));
     let mut after = start;

@@ -64,7 +64,9 @@ use crate::{
     output::{
         Report,
         exit::{CliError, Exit},
-        or_dash, table, table_text, verdict_cell, wrapped,
+        or_dash, table, table_text,
+        terminal::print_note,
+        verdict_cell, wrapped,
     },
 };
 
@@ -303,6 +305,20 @@ pub async fn run(context: &Context, args: StatusArgs) -> Result<()> {
     }
     context.printer.print(&report);
     report.verdict()
+}
+
+/// Prints what is wrong with the cluster and how to bring it back, after another command has failed. Prints nothing if
+/// there is nothing to do, or if the configuration may describe another cluster than `--url`.
+pub(crate) async fn explain_outage(context: &Context) {
+    let Some(config) = context.cluster().ok().filter(|_| context.is_default_url) else { return };
+    let report = collect(context, &config, FirstFrontend::Guessed, &[]).await;
+    // Without the operator's credentials, the report would only be about those.
+    if report.next_steps.is_empty() || !report.denied.is_empty() {
+        return;
+    }
+    hint_at_running_cluster(context);
+    print_note(&format!("status: {}", report.summary));
+    report.step_sentences().iter().for_each(|step| print_note(&format!("hint: {step}")));
 }
 
 /// Asks every process for its state, and builds the report. `more_frontends` has the URLs of frontends that must

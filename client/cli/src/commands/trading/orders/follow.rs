@@ -51,8 +51,9 @@ async fn follow<T: Serialize + DeserializeOwned + Send + 'static>(
     let explain = |failure: Failure| explained(&context.frontend, &failure);
     let noun = if args.events { "event" } else { "order" };
     // Gaps are expected if the frontend filters out other accounts' orders.
-    let has_gaps = !context.frontend.sees_all_orders().await.map_err(explain)? || args.account.is_some();
-    let mut feed = open.await.map_err(|error| explain(error.into()))?;
+    let has_gaps =
+        !context.wait_for(context.frontend.sees_all_orders()).await.map_err(explain)? || args.account.is_some();
+    let mut feed = context.wait_for(open).await.map_err(|error| explain(error.into()))?;
     feed.on_disconnect(move |cursor, why, wait| {
         let wait_ms = wait.as_millis();
         print_note(&format!("disconnected after {noun} {} ({why}); reconnecting in {wait_ms} ms", cursor.number));

@@ -23,7 +23,7 @@ use crate::{
     context::Context,
     output::{
         Report,
-        exit::{CliError, Exit},
+        exit::{CliError, Exit, Failure},
         or_dash, table, table_text,
     },
 };
@@ -189,7 +189,11 @@ pub async fn run(context: &Context, args: OrdersArgs) -> Result<()> {
     // Pin all requests to one cluster so that the pages cannot straddle a restore.
     let cluster_id = match args.after.as_ref().and_then(|after| after.cluster.as_deref()) {
         Some(named) => Some(named.to_owned()),
-        None => context.frontend.cluster_id().await,
+        None => match context.wait_for(context.frontend.get_leader()).await.map_err(Failure::from) {
+            // The frontend hangs, and the next request would wait just as long.
+            Err(failure @ Failure::Timeout) => return Err(explained(&context.frontend, &failure)),
+            leader => leader.ok().and_then(|leader| leader.data.cluster_id),
+        },
     };
     let frontend = context.frontend.of_cluster(cluster_id.as_deref());
     if args.events {
@@ -197,7 +201,7 @@ pub async fn run(context: &Context, args: OrdersArgs) -> Result<()> {
     }
     let after = args.after.as_ref().map(|after| after.number);
     let limit = args.limit.unwrap_or(LIMIT_DEFAULT) as usize;
-    let orders = find_orders(&frontend, args.stock, args.account.clone(), after, limit).await;
+    let orders = context.wait_for(find_orders(&frontend, args.stock, args.account.clone(), after, limit)).await;
     let orders = orders.map_err(|failure| explained(&context.frontend, &failure))?;
     context.printer.print(&OrdersReport { orders, cluster_id, args });
     Ok(())

@@ -8,7 +8,6 @@ use std::{
     fs,
     io::{self, Read},
     path::{Path, PathBuf},
-    time::Duration,
 };
 
 use anyhow::{Context as _, Result, bail};
@@ -33,7 +32,10 @@ use stock_bazaar::{new_key, retry::retrying};
 
 use super::{ChangeTarget, shortfall_text};
 use crate::{
-    api::admin::{change_stock, stocks_at},
+    api::{
+        OUTAGE_TIMEOUT,
+        admin::{change_stock, stocks_at},
+    },
     context::Context,
     output::{
         Report, counted,
@@ -83,8 +85,6 @@ pub(super) struct ImportArgs {
 /// How many changes are sent in parallel. The leader batches concurrent changes, so this is much faster than sending
 /// them one by one.
 const CHANGES_AT_ONCE: usize = 64;
-/// How long to retry one change, for example during an election.
-const RETRY_BUDGET: Duration = Duration::from_secs(30);
 /// A report line lists at most this many stocks.
 const NAMES_SHOWN_MAX: usize = 10;
 
@@ -290,7 +290,7 @@ impl ImportReport {
             "run this again to continue"
         };
         let send = async |listing: Listing| {
-            let sent = retrying(RETRY_BUDGET, || change_stock(caller, &target.url, &listing, cluster)).await;
+            let sent = retrying(OUTAGE_TIMEOUT, || change_stock(caller, &target.url, &listing, cluster)).await;
             (listing.name, sent.result)
         };
         let mut results = stream::iter(changes).map(send).buffer_unordered(CHANGES_AT_ONCE).enumerate();

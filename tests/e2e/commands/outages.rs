@@ -1,0 +1,60 @@
+//! Against an unavailable cluster, every command ends and says how to bring the cluster back.
+
+use std::{fs, process::Command, thread};
+
+use anyhow::{Result, ensure};
+use bazaar_harness::{command::run, process::binary, wait_until};
+
+use super::local_cluster::Local;
+
+/// Commands with a count would outlast the test if they waited once for each item.
+const COMMANDS: [&str; 17] = [
+    "query S1 -n 1000",
+    "buy S1 1 -n 1000",
+    "return 1",
+    "order 1",
+    "orders",
+    "orders --events",
+    "account alice",
+    "basket holds",
+    "stocks",
+    "stocks add Mug --price 1 --quantity 1",
+    "check",
+    "ready",
+    "backup file",
+    "members transfer 1",
+    "workload --all-stocks",
+    "bench --all-stocks --duration-s 600",
+    "sweep --all-stocks",
+];
+
+/// Runs a command that must fail with a hint, and returns its stderr.
+fn fails_with_hint(cluster: &Local, line: &str) -> Result<String> {
+    let mut command = Command::new(binary("bazaar"));
+    command.args(line.split(' ')).arg("--config").arg(cluster.prepared.config());
+    command.current_dir(cluster.prepared.directory());
+    let done = run(command)?;
+    ensure!(!done.status.success() && done.err.contains("\nhint: start replica-2, replica-3"), "{line}: {done:?}");
+    Ok(done.err)
+}
+
+#[test]
+fn without_a_quorum_every_command_gives_up_and_names_the_cure() -> Result<()> {
+    let cluster = &Local::start()?;
+    let records = cluster.prepared.directory().join("records");
+    thread::scope(|scope| {
+        let workload =
+            scope.spawn(|| fails_with_hint(cluster, "workload --all-stocks --duration-s 600 --records records"));
+        let has_orders = || async { fs::read_to_string(&records).ok().filter(|text| text.lines().count() > 300) };
+        tokio::runtime::Runtime::new()?.block_on(wait_until("the workload has many orders", has_orders))?;
+        for replica in ["2", "3"] {
+            cluster.succeeds(&["kill", replica])?;
+        }
+        let stderr = workload.join().expect("the command does not panic")?;
+        ensure!(stderr.contains("waiting for ") && stderr.contains("without verifying"), "{stderr}");
+
+        let running = COMMANDS.map(|line| scope.spawn(move || fails_with_hint(cluster, line)));
+        ensure!(cluster.fails(&["kill", "leader"])?.contains("bazaar cluster restart"));
+        running.into_iter().try_for_each(|command| command.join().expect("the command does not panic").map(drop))
+    })
+}
