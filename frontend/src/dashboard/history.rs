@@ -10,8 +10,8 @@ use bazaar_protocol::{
 
 use super::model::{ObservedFailover, ObservedOutage, ReplicaState};
 
-/// Number of failovers and catch-ups shown.
-pub(crate) const STORIES_MAX: usize = 5;
+/// Number of failovers shown, and likewise of catch-ups.
+const STORIES_MAX: usize = 3;
 /// Number of events shown.
 const EVENTS_MAX: usize = 30;
 /// How long after an election the old leader may still have responded to this frontend. A leader that is cut off from

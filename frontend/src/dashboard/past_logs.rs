@@ -42,7 +42,7 @@ pub(crate) fn of_failover(failover: &Failover, replicas: &[ReplicaId], history: 
         for lane in &mut replay.lanes.rows {
             // A leader that is cut off, or has not yet handed over, still appends entries.
             let may_grow = has_leader || lane.replica == failover.old_leader;
-            lane.is_complete &= !may_grow || is_away(lane.replica, &steps[number..]);
+            lane.is_complete &= !may_grow || is_unchanged(lane, &steps[number..]);
         }
         all.push(replay.advance(step));
     }
@@ -59,13 +59,16 @@ pub(crate) fn of_catch_up(catch_up: &CatchUp, replicas: &[ReplicaId], history: &
     catch_up.steps.iter().map(advance).collect()
 }
 
-/// Whether the `remaining` steps show that `replica` is down or paused, or has yet to hear from the new leader.
-fn is_away(replica: ReplicaId, remaining: &[Step]) -> bool {
+/// Whether the `remaining` steps show that a log is still as drawn: its replica finds the same log when it comes back,
+/// or when it hears from the new leader.
+fn is_unchanged(lane: &Lane, remaining: &[Step]) -> bool {
     let by_frontend = |step: &Step| matches!(step.action, Action::TradesStalled | Action::RouteLost);
-    match remaining.iter().position(|step| step.replica == replica && !by_frontend(step)) {
-        Some(0) if matches!(remaining[0].action, Action::SteppedDown { .. }) => true,
-        Some(next) => matches!(remaining[next].action, Action::Restarted | Action::Resumed),
-        None => false,
+    match remaining.iter().enumerate().find(|(_, step)| step.replica == lane.replica && !by_frontend(step)) {
+        Some((0, Step { action: Action::SteppedDown { .. }, .. })) => true,
+        Some((_, step @ Step { action: Action::Restarted | Action::Resumed, .. })) => {
+            log_at(step).zip(lane.log.as_ref()).is_some_and(|(found, drawn)| found.last == drawn.last)
+        }
+        _ => false,
     }
 }
 
@@ -125,8 +128,10 @@ impl<'a> Replay<'a> {
     }
 
     /// Notes that `replica` has exactly this log.
-    fn set(&mut self, replica: ReplicaId, log: LogView) {
+    fn set(&mut self, replica: ReplicaId, mut log: LogView) {
         if let Some(lane) = self.lane(replica) {
+            // A step that was recorded late has no commit index of its own.
+            log.committed = log.committed.into_iter().chain(committed(lane)).max_by_key(|it| it.index);
             *lane = Lane { replica, log: Some(log), is_complete: true };
         }
     }
@@ -139,7 +144,7 @@ impl<'a> Replay<'a> {
         if lane.log.as_ref().and_then(end) >= end(&shared) {
             return;
         }
-        shared.committed = None;
+        shared.committed = committed(lane);
         shared.purged = lane.log.as_ref().and_then(|own| own.purged);
         *lane = Lane { replica, log: Some(shared), is_complete: false };
     }
@@ -147,6 +152,11 @@ impl<'a> Replay<'a> {
     fn lane(&mut self, replica: ReplicaId) -> Option<&mut Lane> {
         self.lanes.rows.iter_mut().find(|lane| lane.replica == replica)
     }
+}
+
+/// The last entry that the replica of `lane` is known to have committed.
+fn committed(lane: &Lane) -> Option<LogPosition> {
+    lane.log.as_ref()?.committed
 }
 
 /// The log of the acting replica at `step`, without the entries that it can only have got afterwards.
@@ -281,5 +291,19 @@ mod tests {
             (1, 8, caught_up(true), compacted()),
         ]);
         assert_eq!(shown, ["88 ?? ??", "#### ####8 ?????", "####8 ####8 ?????"]);
+    }
+
+    #[test]
+    fn an_isolated_leader_may_append_until_it_is_restarted() {
+        let isolated = vec![(3, 7, Isolated, log("77", 0))];
+        assert_eq!(pictures(&[isolated, election(), comeback(Started { starts: 2 })].concat())[6], "778 778 77?");
+    }
+
+    #[test]
+    fn a_committed_entry_stays_committed() {
+        let mut events = election();
+        events[0].3 = log("77", 1);
+        let shown = pictures(&events);
+        assert!(shown.iter().all(|picture| !picture.contains("7u")), "{shown:?}");
     }
 }

@@ -113,9 +113,8 @@ async fn only_the_leader_decides_who_is_a_member() -> Result<()> {
     })
     .await?;
     let remove = cluster.start_bazaar("remove", &["members", "remove", "4"])?;
-    let output =
-        wait_until("the command reports", || async { Some(remove.output()).filter(|it| it.ends_with('\n')) }).await?;
-    ensure!(output.contains("retrying: there is no leader"), "{output}");
+    let retries = || async { remove.output().contains("retrying: there is no leader").then_some(()) };
+    wait_until("the command reports", retries).await?;
     for name in others {
         cluster.launch(name, false)?;
     }

@@ -167,11 +167,13 @@ impl Replica {
     /// Awaits an admin request that may take minutes, but fails as soon as the replica turns out to hang.
     async fn while_alive<T>(&self, request: impl Future<Output = T>) -> Result<T, Failure> {
         let hangs = async {
-            loop {
+            // One probe proves nothing, because connecting has a shorter timeout of its own.
+            let mut alive_at = Instant::now();
+            while alive_at.elapsed() < OUTAGE_TIMEOUT {
                 tokio::time::sleep(LIVENESS_POLL_INTERVAL).await;
                 let probe = self.caller.get(self.caller.url(&self.admin, "/livez")).timeout(OUTAGE_TIMEOUT);
-                if let Err(Failure::Timeout) = send(probe).await {
-                    break;
+                if !matches!(send(probe).await, Err(Failure::Timeout)) {
+                    alive_at = Instant::now();
                 }
             }
         };

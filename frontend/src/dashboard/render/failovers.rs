@@ -21,7 +21,7 @@ use super::{
     text::{clock, grouped, ms},
 };
 use crate::dashboard::{
-    history::{STORIES_MAX, history, quorum_lost_at},
+    history::{history, quorum_lost_at},
     lanes::Lanes,
     model::{ObservedFailover, ObservedOutage, View},
     past_logs,
@@ -53,7 +53,7 @@ pub(super) fn list(view: &View) -> Markup {
     let mut stories: Vec<Story> = view.failovers.iter().map(|it| failover_story(it, &replicas, &history)).collect();
     stories.extend(view.catch_ups.iter().filter_map(|it| catch_up_story(it, &replicas, &history)));
     stories.sort_by(|one, other| other.ended.total_cmp(&one.ended));
-    let mut stories = stories.iter().take(STORIES_MAX);
+    let mut stories = stories.iter();
     let key = |story: &Story| format!("{} {}", story.at, story.title);
     let title = |story: &Story| html! { (story.title) " " time { (&clock(story.at)[..8]) } };
     let body = |story: &Story| {

@@ -133,8 +133,14 @@ async fn warm_up_and_measure(context: &Context, args: &BenchArgs, stocks: Vec<St
         Kind::Batch => Traffic::Batches { size: args.batch_size },
     };
     let successes = Cell::new(0_u64);
+    let last_error = Cell::new(None);
     let take_turn = async |client: &mut Client<'_>| {
-        traffic.take_turn(client, &stocks, Sides::Alternating).await.inspect(|_| successes.update(|count| count + 1))
+        let result = traffic.take_turn(client, &stocks, Sides::Alternating).await;
+        match &result {
+            Ok(_) => successes.update(|count| count + 1),
+            Err(error) => last_error.set(Some(format!("{error:#}"))),
+        }
+        result
     };
     let progress = terminal::live_line(context.printer.format);
     let measuring = async {
@@ -147,7 +153,11 @@ async fn warm_up_and_measure(context: &Context, args: &BenchArgs, stocks: Vec<St
         || progress.suspend(|| context.printer.note_wait(&format!("{} to serve requests", context.frontend.url())));
     let results = tokio::select! {
         results = measuring => results,
-        error = until_stalled(&successes, announce) => return Err(error.into()),
+        () = until_stalled(&successes, announce) => {
+            let why = last_error.take().unwrap_or_else(|| "no response".into());
+            let message = format!("no request succeeded for {} s: {why}", OUTAGE_TIMEOUT.as_secs());
+            return Err(CliError::new(Exit::Unavailable, message).into());
+        }
     };
     progress.finish_and_clear();
     Ok(BenchReport {
@@ -162,7 +172,7 @@ async fn warm_up_and_measure(context: &Context, args: &BenchArgs, stocks: Vec<St
 
 /// Returns once `successes` has stood still for [`OUTAGE_TIMEOUT`], and calls `announce` early in each such pause. It
 /// polls, so that the measured requests need no timers for this.
-async fn until_stalled(successes: &Cell<u64>, announce: impl Fn()) -> CliError {
+async fn until_stalled(successes: &Cell<u64>, announce: impl Fn()) {
     let mut stalled_for = Duration::ZERO;
     while stalled_for < OUTAGE_TIMEOUT {
         let before = successes.get();
@@ -172,6 +182,5 @@ async fn until_stalled(successes: &Cell<u64>, announce: impl Fn()) -> CliError {
             announce();
         }
     }
-    let message = format!("no request succeeded for {} s; see {}", stalled_for.as_secs(), hint::quoted("status"));
-    CliError::new(Exit::Unavailable, message)
+
 }
