@@ -139,6 +139,11 @@ impl Context {
         Ok(())
     }
 
+    /// False if the user named only a URL, so that the configuration may describe another cluster.
+    pub(crate) fn is_config_intended(&self) -> bool {
+        self.is_default_url || self.args.config.is_some()
+    }
+
     /// Fails if `--url` and the configuration file refer to different clusters. Commands that write to the addresses in
     /// the configuration call this first, so that they do not change the wrong cluster.
     ///

@@ -52,6 +52,11 @@ impl FaultGuard {
     pub async fn restore(&self, replica: ReplicaId) -> Result<String> {
         let remedy = self.faults.lock().get(&replica).copied();
         let Some(remedy) = remedy else { return Ok(String::new()) };
+        if matches!(remedy, Verb::Resume) {
+            // An interrupted pause may not have taken effect yet, and `resume` skips a running process. So finish the
+            // pause first. If that fails, the remedy reports why.
+            let _ = self.cluster.act(Verb::Pause, Name::Replica(replica)).await;
+        }
         let outcome = self.cluster.act(remedy, Name::Replica(replica)).await.context(NotRestored(replica))?;
         self.faults.lock().remove(&replica);
         Ok(outcome.message)

@@ -182,5 +182,4 @@ async fn until_stalled(successes: &Cell<u64>, announce: impl Fn()) {
             announce();
         }
     }
-
 }

@@ -310,7 +310,7 @@ pub async fn run(context: &Context, args: StatusArgs) -> Result<()> {
 /// Prints what is wrong with the cluster and how to bring it back, after another command has failed. Prints nothing if
 /// there is nothing to do, or if the default configuration may describe another cluster than `--url`.
 pub(crate) async fn explain_outage(context: &Context) {
-    let Some(config) = context.cluster().ok().filter(|_| context.is_default_url || context.args.config.is_some()) else { return };
+    let Some(config) = context.cluster().ok().filter(|_| context.is_config_intended()) else { return };
     let report = collect(context, &config, FirstFrontend::Guessed, &[]).await;
     // Without the operator's credentials, the report would only be about those.
     if report.next_steps.is_empty() || !report.denied.is_empty() {
