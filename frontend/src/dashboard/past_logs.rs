@@ -9,17 +9,21 @@
 //! - Otherwise a log still has what was last recorded, and may have grown. The picture marks the rest as unknown.
 //!
 //! A replica can record a step a moment late, when its log already shows the next one. [`log_at`] removes those entries.
+//! At the return of a replica, the other logs are those of the moment when the leader noticed it.
 
 use bazaar_protocol::{
     LogPosition, ReplicaId,
     status::{
         events::EventDetails,
-        failover::{Action, CatchUp, Failover, History, Step},
+        failover::{Action, CatchUp, Failover, History, Step, UnixMs},
         raft_view::{LogView, RecordedLog},
     },
 };
 
 use super::lanes::{Lane, Lanes};
+
+/// A leader looks at its followers only periodically, so it may record a return after the catch-up has ended.
+const NOTICE_DELAY_MS_MAX: f64 = 500.0;
 
 /// Returns the logs of these `replicas` before the first step of a failover, and after each step.
 pub(crate) fn of_failover(failover: &Failover, replicas: &[ReplicaId], history: &History<'_>) -> Vec<Lanes> {
@@ -37,14 +41,14 @@ pub(crate) fn of_failover(failover: &Failover, replicas: &[ReplicaId], history: 
         lane.log = Some(log);
     }
     let mut all = vec![replay.lanes.clone()];
-    for (number, step) in steps.iter().enumerate() {
+    for number in 0..steps.len() {
         let has_leader = steps[..number].iter().any(|step| matches!(step.action, Action::Elected { .. }));
         for lane in &mut replay.lanes.rows {
             // A leader that is cut off, or has not yet handed over, still appends entries.
             let may_grow = has_leader || lane.replica == failover.old_leader;
             lane.is_complete &= !may_grow || is_unchanged(lane, &steps[number..]);
         }
-        all.push(replay.advance(step));
+        all.push(replay.advance(&steps[number..]));
     }
     all
 }
@@ -52,11 +56,11 @@ pub(crate) fn of_failover(failover: &Failover, replicas: &[ReplicaId], history: 
 /// Returns the logs of these `replicas` after each step of a catch-up.
 pub(crate) fn of_catch_up(catch_up: &CatchUp, replicas: &[ReplicaId], history: &History<'_>) -> Vec<Lanes> {
     let mut replay = Replay::new(replicas, catch_up.term, history);
-    let advance = |step| {
+    let advance = |number| {
         replay.lanes.rows.iter_mut().for_each(|lane| lane.is_complete = false);
-        replay.advance(step)
+        replay.advance(&catch_up.steps[number..])
     };
-    catch_up.steps.iter().map(advance).collect()
+    (0..catch_up.steps.len()).map(advance).collect()
 }
 
 /// Whether the `remaining` steps show that a log is still as drawn: its replica finds the same log when it comes back,
@@ -86,8 +90,9 @@ impl<'a> Replay<'a> {
         Self { lanes: Lanes { rows, leaders: history.leaders() }, term, history }
     }
 
-    /// Adds what `step` reveals, and returns the logs at that step.
-    fn advance(&mut self, step: &Step) -> Lanes {
+    /// Adds what the first of the `remaining` steps reveals, and returns the logs at that step.
+    fn advance(&mut self, remaining: &[Step]) -> Lanes {
+        let step = &remaining[0];
         if let Some(log) = log_at(step) {
             self.set(step.replica, log);
         }
@@ -98,11 +103,36 @@ impl<'a> Replay<'a> {
             ) => {
                 self.add_acknowledged(log);
             }
+            (Action::Restarted | Action::Resumed | Action::Healed, _) => self.add_missed(step, &remaining[1..]),
             (Action::CaughtUp(result), Some(log)) => self.extend(result.leader, log.view()),
             (&Action::Installed { from, index }, _) => self.install(step.replica, from, index),
             _ => {}
         }
         self.lanes.clone()
+    }
+
+    /// Shows what a replica has missed at its `comeback`, from the log that the leader recorded when it noticed that.
+    fn add_missed(&mut self, comeback: &Step, later: &[Step]) {
+        let is_receiving = |step: &Step| {
+            matches!(step.action, Action::SteppedDown { .. } | Action::Truncated { .. } | Action::Installed { .. })
+        };
+        // If anything else comes first, such as an election, the leader's log is from after that.
+        let Some(end) = later.iter().find(|step| step.replica != comeback.replica || !is_receiving(step)) else {
+            return;
+        };
+        let Action::CaughtUp(result) = end.action else { return };
+        let noticed = self.history.of_replica(result.leader).find(|event| {
+            matches!(event.details, EventDetails::FollowerBack { replica, .. } if replica == comeback.replica)
+                && event.term == self.term
+                && (comeback.at..end.at + NOTICE_DELAY_MS_MAX).contains(&(event.unix_ms as UnixMs))
+        });
+        let Some(log) = noticed.and_then(|event| event.log.as_ref()) else { return };
+        let mut missed = before(log.view(), result.index + 1);
+        missed.committed = log.committed.and_then(|entry| missed.entry(entry.index.min(result.index)));
+        for (&follower, &matched) in log.matched.iter().filter(|(follower, _)| **follower != comeback.replica) {
+            self.extend(follower, before(missed.clone(), matched + 1));
+        }
+        self.set(result.leader, missed);
     }
 
     /// Shows the snapshot up to `index` in the log of `replica`, and the log that the `leader` had when it sent it.
@@ -305,5 +335,13 @@ mod tests {
         events[0].3 = log("77", 1);
         let shown = pictures(&events);
         assert!(shown.iter().all(|picture| !picture.contains("7u")), "{shown:?}");
+    }
+
+    #[test]
+    fn a_replica_that_returns_is_shown_beside_what_it_has_missed() {
+        let of_leader = RecordedLog { matched: [(1, 5), (3, 4)].into(), ..log("778888", 5) };
+        let noticed = vec![(2, 8, FollowerBack { replica: 3, silent_ms: 900 }, of_leader)];
+        let shown = pictures(&[election(), comeback(Started { starts: 2 }), noticed].concat());
+        assert_eq!([&shown[6], &shown[9]], ["77888 77888 777x", "77888 77888 77888"]);
     }
 }

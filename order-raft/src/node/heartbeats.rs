@@ -108,6 +108,11 @@ impl<'a> Observation<'a> {
         is_quorum(self.members, &self.reached.keys().copied().chain([self.own]).collect())
     }
 
+    /// Whether the other voters that this replica reaches could store entries, and are a quorum without it.
+    pub(super) fn others_could_commit(&self) -> bool {
+        self.patience().is_some()
+    }
+
     /// How long the leader may go without progress. `None` if the other voters could not commit without it either,
     /// because too many are down, have hung or full disks, or are receiving a snapshot. An election would then gain
     /// nothing, and would stop the reads that still work.

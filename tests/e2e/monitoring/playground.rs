@@ -16,6 +16,7 @@ const README_WIDTH: u64 = 1_280;
 /// `scripts/pictures/screenshots` plays the frames at the same rate.
 const FRAME_EVERY: Duration = Duration::from_millis(400);
 const SELECTED: &str = "#part-cluster [aria-pressed=true]";
+const SUGGESTS_KILL: &str = "!!document.querySelector('.primary[data-verb=kill]')";
 
 /// A local cluster, and a browser showing its dashboard with the controls.
 struct Playground {
@@ -177,6 +178,7 @@ async fn a_playground_replays_an_election_and_both_kinds_of_catch_up() -> Result
     page.click("#replay-end").await?;
 
     page.click("#slow-trades").await?;
+    page.wait_for("the leader is selected again", SUGGESTS_KILL).await?;
     page.click("#part-cluster .follower").await?;
     playground.press("kill").await?;
     page.wait_for("it misses entries", "document.querySelectorAll('.lane.stale .unknown').length > 3").await?;
@@ -217,6 +219,7 @@ async fn a_playground_isolates_and_pauses_the_selected_process() -> Result<()> {
     page.wait_for("its place is marked", "!!document.querySelector('#part-log td.overwritten .committed')").await?;
     page.wait_for_text("#entry", "This overwrote the entry of term").await?;
 
+    page.wait_for("the leader is selected again", SUGGESTS_KILL).await?;
     for (process, running) in [("1", "kill pause restart isolate"), ("catalog", "kill pause restart")] {
         let node = format!("#part-cluster [data-node='{process}']");
         page.send_keys(&node, ENTER).await?;
@@ -226,7 +229,7 @@ async fn a_playground_isolates_and_pauses_the_selected_process() -> Result<()> {
         page.wait_for_text(&node, "paused").await?;
         page.wait_for_text(".sentence", "paused").await?;
         playground.press("resume").await?;
-        playground.offers(running).await?;
+        page.wait_for("the leader is selected again", SUGGESTS_KILL).await?;
     }
     check_console(page).await
 }

@@ -251,6 +251,7 @@ impl EventDetails {
                 | Self::Elected
                 | Self::Ready
                 | Self::FoundByFrontend { .. }
+                | Self::FollowerBack { .. }
                 | Self::Truncated { .. }
                 | Self::SnapshotSent { .. }
                 | Self::CaughtUp { .. }

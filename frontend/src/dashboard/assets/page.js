@@ -360,9 +360,9 @@ function showControls() {
   const nodes = [...document.querySelectorAll(".playground.may-trade #part-cluster [data-verbs]")];
   const isChosen = (node) => node.dataset.node === chosenProcess;
   const faulty = nodes.filter(cureOf);
-  // When faults come or go, for example from a terminal, the selection moves to a process that needs help.
+  // When faults come or go, the selection moves to a process that needs help, or else back to the leader.
   const faults = faulty.map(nameOf).join();
-  if (faults && faults !== knownFaults && !faulty.some(isChosen)) chosenProcess = undefined;
+  if (faults !== knownFaults && !faulty.some(isChosen)) chosenProcess = undefined;
   knownFaults = faults;
   const leader = nodes.find((node) => node.matches(".leader"));
   const current = nodes.find(isChosen) ?? faulty[0] ?? leader ?? nodes[0];

@@ -104,7 +104,7 @@ fn failover_story(observed: &ObservedFailover, replicas: &[ReplicaId], history: 
         "plain",
         "before",
         &format!("replica {old_leader} led term {old_term}"),
-        "A crash or a pause leaves no record, so the times count from its first sign.",
+        "Times count from the first recorded step. A crash or a pause itself leaves no record.",
         &picture,
         &table(0),
     )];

@@ -128,7 +128,7 @@ impl Table<'_> {
                         (Some(index), ..) => { "commit index " (grouped(index)) }
                         (None, true, true) => "commit index –",
                         (None, true, false) => "no data",
-                        (None, false, true) => "last known log",
+                        (None, false, true) => (if self.is_live { "last known log" } else { "at least these" }),
                         (None, false, false) => "log unknown",
                     } }
                 }
