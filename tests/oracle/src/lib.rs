@@ -17,7 +17,11 @@ mod replay;
 #[cfg(test)]
 mod tests;
 
-use std::{collections::HashMap, fmt, time::Duration};
+use std::{
+    collections::{HashMap, HashSet},
+    fmt,
+    time::Duration,
+};
 
 use anyhow::{Context, Result, bail, ensure};
 pub use bazaar_reference::Model;
@@ -27,7 +31,7 @@ use reqwest::{Request, Url};
 use serde_json::{Value, json};
 
 pub use self::log::CommittedLog;
-use self::replay::{Replay, Subject};
+use self::replay::{Decided, Replay, Subject};
 
 /// A trade or a basket without an idempotency key needs a unique `reference` that starts with this. The oracle uses it
 /// in place of the key, which the frontend generates and the client may never learn.
@@ -85,8 +89,12 @@ impl fmt::Display for Exchange {
 /// Describes the first response that is wrong or stale, or the first entry that no request explains.
 pub fn check(log: &[(u64, Command)], exchanges: &[Exchange]) -> Result<Model> {
     let mut first_sent = HashMap::<&str, &Exchange>::new();
+    let mut retried = HashSet::new();
     for exchange in exchanges {
         for (key, _) in &exchange.writes {
+            if first_sent.contains_key(key.as_str()) {
+                retried.insert(key);
+            }
             let first = first_sent.entry(key).or_insert(exchange);
             *first = if exchange.began < first.began { exchange } else { first };
         }
@@ -98,7 +106,9 @@ pub fn check(log: &[(u64, Command)], exchanges: &[Exchange]) -> Result<Model> {
     let mut seen = Seen::default();
     for exchange in by_arrival {
         let (floor, seen_at) = seen.at(exchange.began);
-        let index = explain(&replay, exchange, floor).with_context(|| format!("wrong response at {exchange}"))?;
+        let is_retried = exchange.writes.iter().any(|(key, _)| retried.contains(key));
+        let index =
+            explain(&replay, exchange, is_retried, floor).with_context(|| format!("wrong response at {exchange}"))?;
         let stale = || format!("stale or wrong response at {exchange}\n  log index {floor} was seen at {}", seen_at());
         seen.add(index.with_context(stale)?, exchange);
     }
@@ -153,8 +163,9 @@ impl<'a> Seen<'a> {
     }
 }
 
-/// The log index that the response shows, or `None` if a read fits no index from `floor` on.
-fn explain(replay: &Replay, exchange: &Exchange, floor: u64) -> Result<Option<u64>> {
+/// The log index that the response shows, or `None` if a read fits no index from `floor` on. `is_retried` says whether
+/// another exchange has the same key.
+fn explain(replay: &Replay, exchange: &Exchange, is_retried: bool, floor: u64) -> Result<Option<u64>> {
     let Some((status, body)) = &exchange.response else { return Ok(Some(0)) };
     let mut body: Value = serde_json::from_slice(body)?;
     remove_returned(&mut body);
@@ -169,11 +180,19 @@ fn explain(replay: &Replay, exchange: &Exchange, floor: u64) -> Result<Option<u6
     if let ["", "baskets", id, action @ ("confirm" | "cancel")] = exchange.url.path().split('/').collect::<Vec<_>>()[..]
         && body["data"]["state"].as_str().is_some_and(|state| state.starts_with(action))
         && let [(key, request)] = &exchange.writes[..]
-        && replay.outcome(key).is_none()
     {
-        let paid = &request["total"];
-        ensure!(paid.is_null() || paid.as_f64() == body["data"]["total"].as_f64(), "the basket has a different total");
-        return Ok(replay.first_index_with(floor, &[(Subject::Basket(id.parse()?), &body["data"])]));
+        let read_at = replay.first_index_with(floor, &[(Subject::Basket(id.parse()?), &body["data"])]);
+        // A retry of the request may get an entry much later, when there is space again.
+        let is_read = replay.outcome(key).is_none_or(|entry| {
+            is_retried && entry.result["error"].is_null() && read_at.is_some_and(|at| at < entry.index)
+        });
+        if is_read {
+            replay.outcome(key).map_or(Ok(()), |entry| check_request(entry, request, exchange.url.path()))?;
+            let paid = &request["total"];
+            let is_paid = paid.is_null() || paid.as_f64() == body["data"]["total"].as_f64();
+            ensure!(is_paid, "the basket has a different total");
+            return Ok(read_at);
+        }
     }
     let mut index = 0;
     for (place, (key, request)) in exchange.writes.iter().enumerate() {
@@ -196,6 +215,14 @@ fn remove_returned(value: &mut Value) {
     }
 }
 
+/// Checks that the log has the `request` that a client sent to `path`.
+fn check_request(decided: &Decided, request: &Value, path: &str) -> Result<()> {
+    let (logged_path, logged) = bodies::request(&decided.operation);
+    let is_as_sent = (path == "/orders/batch" || path == logged_path) && contains(&logged, request);
+    ensure!(is_as_sent, "entry {} has a different request: {logged_path} {logged}", decided.index);
+    Ok(())
+}
+
 fn explain_write(
     replay: &Replay,
     (key, request): (&str, &Value),
@@ -211,10 +238,8 @@ fn explain_write(
         return Ok(0);
     }
     let decided = decided.with_context(|| format!("the log does not have the key {key}"))?;
+    check_request(decided, request, path)?;
     let is_in_batch = path == "/orders/batch";
-    let (logged_path, logged) = bodies::request(&decided.operation);
-    let is_as_sent = (is_in_batch || path == logged_path) && contains(&logged, request);
-    ensure!(is_as_sent, "entry {} has a different request: {logged_path} {logged}", decided.index);
     let mut expected = decided.result.clone();
     if is_in_batch && expected["error"].is_null() {
         expected = json!({ "transaction_number": expected["number"], "stock_version": expected["stock_version"] });

@@ -141,8 +141,8 @@ fn a_batch_is_one_entry() {
     assert_violation(&[batch], "only a part of the batch");
 }
 
-#[test]
-fn a_confirmation_for_a_wrong_total_never_succeeds() {
+/// A log in which the key `k` buys a basket for 7.50 at index 2, and the key `pay` confirms it again at index 4.
+fn log_with_confirmation(total: Total) -> Vec<(u64, Command)> {
     let line = Trade::new("k".parse().unwrap(), "A".parse().unwrap(), Side::Buy, Quantity::new(3).unwrap()).line();
     let basket = NewBasket {
         key: "k".parse().unwrap(),
@@ -152,26 +152,49 @@ fn a_confirmation_for_a_wrong_total_never_succeeds() {
         reference: None,
         hold_seconds: None,
     };
-    let action = BasketAction::Confirm { total: Some(Total(1)) };
+    let action = BasketAction::Confirm { total: Some(total) };
     let confirm = BasketRequest { key: "pay".parse().unwrap(), id: 1, action, actor: Actor::Admin, lines: None };
-    let log = [
+    vec![
         log().remove(0),
         (2, Command::new(vec![Operation::Basket(basket)])),
-        (3, Command::new(vec![Operation::OnBasket(confirm)])),
+        (4, Command::new(vec![Operation::OnBasket(confirm)])),
+    ]
+}
+
+fn post(seconds: [u64; 2], path: &str, (key, request): (&str, Value), body: &Value) -> Exchange {
+    Exchange { writes: vec![(key.into(), request)], ..read(seconds, path, body) }
+}
+
+#[test]
+fn a_repeated_confirmation_does_not_show_the_entry_of_its_later_retry() {
+    let mut log = log_with_confirmation(Total(750));
+    let trade = Trade::new("next".parse().unwrap(), "A".parse().unwrap(), Side::Buy, Quantity::new(3).unwrap());
+    log.insert(2, (3, Command::new(vec![trade])));
+    let confirmed = json!({ "data": Replay::of(&log).unwrap().outcome("k").unwrap().result });
+    let confirm = |seconds| post(seconds, "/baskets/1/confirm", ("pay", json!({})), &confirmed);
+    let history = [
+        post([1, 2], "/baskets", ("k", json!({})), &confirmed),
+        confirm([3, 4]),
+        buy([5, 6], "next", &failure(504, "unknown")),
+        confirm([7, 8]),
     ];
+    check(&log, &history).unwrap();
+    // Without the retry, the entry can only come from the first request, and so cannot follow a later trade.
+    assert!(format!("{:#}", check(&log, &history[..3]).unwrap_err()).contains("log index 4 was seen"));
+}
+
+#[test]
+fn a_confirmation_for_a_wrong_total_never_succeeds() {
+    let log = log_with_confirmation(Total(1));
     let confirmed = json!({ "data": Replay::of(&log).unwrap().outcome("k").unwrap().result });
     let verdict = |log, total: f64| {
-        let post = |seconds, path, key: &str, request| Exchange {
-            writes: vec![(key.into(), request)],
-            ..read(seconds, path, &confirmed)
-        };
         let history = [
-            post([1, 2], "/baskets", "k", json!({})),
-            post([3, 4], "/baskets/1/confirm", "pay", json!({ "total": total })),
+            post([1, 2], "/baskets", ("k", json!({})), &confirmed),
+            post([3, 4], "/baskets/1/confirm", ("pay", json!({ "total": total })), &confirmed),
         ];
         check(log, &history).map(drop).map_err(|error| format!("{error:#}"))
     };
-    assert!(verdict(&log[..], 0.01).unwrap_err().contains("entry 3 gives"));
+    assert!(verdict(&log[..], 0.01).unwrap_err().contains("entry 4 gives"));
     // While disks are full, a retried confirmation is served without an entry.
     verdict(&log[..2], 7.5).unwrap();
     assert!(verdict(&log[..2], 0.01).unwrap_err().contains("different total"));
