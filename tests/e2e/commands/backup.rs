@@ -24,8 +24,9 @@ fn refusal(cluster: &Cluster, code: i32, arguments: &[&str]) -> Result<String> {
     let output = Command::new(binary("bazaar")).arg("--config").arg(cluster.config()).args(arguments).output()?;
     let text = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.code() == Some(code), "{arguments:?} exited with {}: {text}", output.status);
-    // A slow command first prints what it is waiting for.
-    match text.lines().filter(|line| !line.starts_with("waiting for ")).collect::<Vec<_>>()[..] {
+    // A slow command first prints what it is waiting for, and an outage is explained after the error.
+    let is_note = |line: &str| ["waiting for ", "status: ", "hint: "].iter().any(|start| line.starts_with(start));
+    match text.lines().filter(|line| !is_note(line)).collect::<Vec<_>>()[..] {
         [error] if error.starts_with("error: ") => Ok(error.to_owned()),
         _ => bail!("expected one error message, got: {text}"),
     }

@@ -17,13 +17,6 @@ async fn raft(cluster: &Local, id: u64) -> Result<Value> {
     Ok(body["data"].take())
 }
 
-/// The leader that the frontend uses.
-async fn leader(cluster: &Local) -> Result<u64> {
-    let url = format!("{}/leader", cluster.prepared.url());
-    wait_until("there is a leader", || async { cluster.prepared.get(&url).await.ok()?.1["data"]["leader"].as_u64() })
-        .await
-}
-
 /// Waits for an event of this kind, and returns its details.
 async fn event(cluster: &Local, id: u64, kind: &str) -> Result<Value> {
     wait_until(&format!("replica {id} has the event {kind}"), || async {
@@ -45,7 +38,7 @@ fn last_entry(cluster: &Local, id: u64) -> Result<Value> {
 #[tokio::test]
 async fn the_entry_of_an_isolated_leader_is_overwritten_and_its_trade_happens_once() -> Result<()> {
     let cluster = Local::start()?;
-    let old = leader(&cluster).await?;
+    let old = cluster.leader().await?;
     let before = raft(&cluster, old).await?;
     let index = before["log"]["last"].as_u64().context("the log is empty")? + 1;
     // The command returns only after the election, when it is too late for the trade.
@@ -62,7 +55,7 @@ async fn the_entry_of_an_isolated_leader_is_overwritten_and_its_trade_happens_on
         entry["committed"] == false && entry["state"] == "conflicting" && entry["term"] == before["term"],
         "{entry}"
     );
-    let new = leader(&cluster).await?;
+    let new = cluster.leader().await?;
     // The cut is silent: if the link closed, the others would report that the leader had exited.
     ensure!(event(&cluster, new, "leader_lost").await?["exited"] == false);
     let voter = (1..=3).find(|id| ![old, new].contains(id)).context("no third replica")?;
@@ -105,7 +98,7 @@ fn a_cut_can_be_repeated_survives_a_start_and_ends_with_a_restart() -> Result<()
 async fn a_command_that_takes_the_leader_away_prints_the_election() -> Result<()> {
     let cluster = Local::start()?;
     for (verb, undo) in [("kill", "restart"), ("pause", "resume")] {
-        let old = leader(&cluster).await?;
+        let old = cluster.leader().await?;
         let told = cluster.succeeds(&[verb, &old.to_string()])?;
         let winner = told.lines().find_map(|line| line.split_once("ms  replica ")?.1.split_once(" was elected"));
         let new: u64 = winner.with_context(|| format!("nobody was elected:\n{told}"))?.0.parse()?;
@@ -129,7 +122,7 @@ async fn a_command_that_takes_the_leader_away_prints_the_election() -> Result<()
 #[tokio::test]
 async fn the_command_the_leader_and_a_trade_all_say_when_no_majority_is_left() -> Result<()> {
     let cluster = Local::start()?;
-    let id = leader(&cluster).await?;
+    let id = cluster.leader().await?;
     let [first, second] = [id % 3 + 1, (id + 1) % 3 + 1].map(|follower| follower.to_string());
     let told = cluster.succeeds(&["kill", &first])?;
     ensure!(told.lines().count() == 1, "{told}");
@@ -165,7 +158,7 @@ async fn every_return_names_the_replayed_entries_or_the_installed_snapshot() -> 
     let applied = async |id| raft(&cluster, id).await?["log"]["applied"]["index"].as_u64().context("no entry");
     for compacts in [false, true] {
         for (verb, undo) in [("kill", "restart"), ("pause", "resume"), ("isolate", "heal")] {
-            let leader = leader(&cluster).await?;
+            let leader = cluster.leader().await?;
             let follower = leader % 3 + 1;
             let name = follower.to_string();
             let before = applied(leader).await?;

@@ -40,6 +40,13 @@ impl Local {
         Ok(Self { prepared: Cluster::prepare("")? })
     }
 
+    /// The leader that the frontend uses.
+    pub(crate) async fn leader(&self) -> Result<u64> {
+        let url = format!("{}/leader", self.prepared.url());
+        wait_until("there is a leader", || async { self.prepared.get(&url).await.ok()?.1["data"]["leader"].as_u64() })
+            .await
+    }
+
     pub(crate) fn start() -> Result<Self> {
         let this = Self::prepare()?;
         this.succeeds(&["start"])?;

@@ -133,7 +133,7 @@ async fn a_playground_replays_an_election_and_both_kinds_of_catch_up() -> Result
     page.set_appearance(README_WIDTH, "light").await?;
     playground.start_trading().await?;
     playground.film(1, 5).await?;
-    let killed = playground.local.prepared.leader().await?;
+    let killed = playground.local.leader().await?;
     // The failover is faster than the page's slow trades, so only a continuous load is sure to be interrupted.
     let load = async {
         for number in 0_u64..100_000 {
@@ -157,7 +157,7 @@ async fn a_playground_replays_an_election_and_both_kinds_of_catch_up() -> Result
     playground.film(3, 7).await?;
     playground.check_single_screen().await?;
     page.click("#slow-trades").await?;
-    let successor = playground.local.prepared.leader().await?;
+    let successor = playground.local.leader().await?;
     let term = playground.local.prepared.health(successor).await?.term;
     let steps = [
         ("asked for votes", "RequestVote"),
@@ -290,7 +290,8 @@ async fn the_page_suggests_the_cure_for_faults_from_a_terminal() -> Result<()> {
         page.wait_for(&format!("the page suggests to {verb} {id}"), &format!("!!document.querySelector({button:?})"))
             .await
     };
-    let (leader, followers) = local.prepared.leader_and_followers().await?;
+    let leader = local.leader().await?;
+    let other = if leader == 1 { 2 } else { 1 };
     suggests("kill", leader).await?;
     local.succeeds(&["kill", &leader.to_string()])?;
     suggests("restart", leader).await?;
@@ -298,10 +299,10 @@ async fn the_page_suggests_the_cure_for_faults_from_a_terminal() -> Result<()> {
     page.wait_for_text("#experiments[open] .done", "Elect a new leader").await?;
     ensure!(page.eval("document.querySelector('#replay-next').checkVisibility()").await? == false);
 
-    local.succeeds(&["pause", &followers[0].to_string()])?;
+    local.succeeds(&["pause", &other.to_string()])?;
     page.wait_for_text("#outage", "No quorum since").await?;
     local.succeeds(&["restart", &leader.to_string()])?;
-    suggests("resume", followers[0]).await?;
+    suggests("resume", other).await?;
     page.wait_for("the outage is over", "!document.querySelector('#outage')").await?;
     check_console(page).await
 }
