@@ -28,6 +28,7 @@ use crate::{
         frontend::{client, get_json, post_json, send},
     },
     output::{
+        Printer,
         exit::{CliError, Exit, Failure, with_hint},
         hint,
     },
@@ -44,8 +45,8 @@ const LIVENESS_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for a leadership or membership change. It exceeds the server's timeout so that the user sees the server's
 /// error.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(12);
-/// How long to wait until all replicas are running and up to date.
-const HEALTHY_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long to wait until all replicas are up to date, while they respond and have a leader.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
 const HEALTHY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A replica counts as caught up if it has applied all but this many entries of the leader's log.
 const LAG_ENTRIES_MAX: u64 = 100;
@@ -267,40 +268,48 @@ pub fn must_be_connected(healths: &[Result<Health, Failure>]) -> Result<(), CliE
     ))
 }
 
-/// Waits up to a minute until there is a leader and all others have caught up with it. Returns the leader's id.
-pub async fn wait_healthy(replicas: &[Replica]) -> Result<ReplicaId> {
-    let healths = join_all(replicas.iter().map(Replica::health)).await;
-    must_be_permitted(&healths)?;
-    must_be_connected(&healths)?;
-    let deadline = Instant::now() + HEALTHY_TIMEOUT;
-    loop {
-        match healthy_leader(replicas).await {
-            Ok(leader) => return Ok(leader),
-            Err(problem) if Instant::now() >= deadline => {
-                let seconds = HEALTHY_TIMEOUT.as_secs();
-                let message =
-                    format!("the cluster is not healthy after {seconds} s: {problem}; see {}", hint::quoted("status"));
-                bail!(CliError::new(Exit::Unavailable, message))
+/// Waits until there is a leader and all others have caught up with it, and says so if that takes a while. Returns the
+/// leader's id. Fails after [`OUTAGE_TIMEOUT`] without a leader or with a silent replica.
+pub async fn wait_healthy(printer: Printer, replicas: &[Replica]) -> Result<ReplicaId> {
+    let waiting = async {
+        let began = Instant::now();
+        let mut complete_at = began;
+        loop {
+            let healths = join_all(replicas.iter().map(Replica::health)).await;
+            must_be_permitted(&healths)?;
+            must_be_connected(&healths)?;
+            let problem = match leader_and_laggard(replicas, healths) {
+                Ok((leader, None)) => return Ok(leader),
+                Ok((_, Some(laggard))) => {
+                    complete_at = Instant::now();
+                    anyhow!("replica {laggard} has not caught up")
+                }
+                Err(problem) => problem,
+            };
+            if complete_at.elapsed() >= OUTAGE_TIMEOUT || began.elapsed() >= CATCH_UP_TIMEOUT {
+                let message = format!("the cluster is not healthy after {} s: {problem}", began.elapsed().as_secs());
+                bail!(CliError::new(Exit::Unavailable, message));
             }
-            Err(_) => tokio::time::sleep(HEALTHY_POLL_INTERVAL).await,
+            tokio::time::sleep(HEALTHY_POLL_INTERVAL).await;
         }
-    }
+    };
+    printer.wait_for("a healthy cluster", waiting).await
 }
 
-/// Asks each replica once for its health. Returns the leader's id if all replicas follow that leader and have caught
-/// up. Otherwise the error says what is missing.
-async fn healthy_leader(replicas: &[Replica]) -> Result<ReplicaId> {
+/// Returns the leader, and a replica that has not caught up with it, if any. Fails if there is no leader, or if one of
+/// the `replicas` has not responded.
+fn leader_and_laggard(
+    replicas: &[Replica],
+    responses: Vec<Result<Health, Failure>>,
+) -> Result<(ReplicaId, Option<ReplicaId>)> {
     let mut healths = Vec::with_capacity(replicas.len());
-    for replica in replicas {
-        let health = replica.health().await;
-        healths.push(health.map_err(|failure| anyhow!("no response from replica {} ({failure})", replica.id))?);
+    for (replica, response) in replicas.iter().zip(responses) {
+        healths.push(response.map_err(|failure| anyhow!("no response from replica {} ({failure})", replica.id))?);
     }
     let leader =
         healths.iter().find(|health| health.role == Role::Leader && health.ready).context("there is no leader")?;
     let last = leader.last_log_index.unwrap_or(0);
     let is_behind = |applied: Option<u64>| applied.unwrap_or(0) + LAG_ENTRIES_MAX < last;
-    match healths.iter().find(|health| health.leader != Some(leader.id) || is_behind(health.applied)) {
-        Some(health) => bail!("replica {} has not caught up", health.id),
-        None => Ok(leader.id),
-    }
+    let laggard = healths.iter().find(|health| health.leader != Some(leader.id) || is_behind(health.applied));
+    Ok((leader.id, laggard.map(|health| health.id)))
 }

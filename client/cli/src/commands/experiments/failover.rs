@@ -248,7 +248,7 @@ pub async fn run(context: &Context, args: FailoverArgs) -> Result<()> {
     let replicas = Replica::all(&context.cluster()?, context.frontend.caller());
     guard.cluster().must_run_all(&replicas)?;
     ensure!(replicas.len() > 1, "the cluster has only one replica; add others with {}", hint::quoted("members add"));
-    context.printer.wait_for("a healthy cluster", wait_healthy(&replicas)).await?;
+    wait_healthy(context.printer, &replicas).await?;
     // Each run has its own file, so that it does not overwrite the evidence of a failed one.
     let records = guard.cluster().data().join(format!("failover-{:08x}.jsonl", rand::random::<u32>()));
     let experiment = Experiment { context, args: &args, guard, replicas, records };
@@ -317,7 +317,7 @@ impl Experiment<'_> {
         let seed = self.args.seed.wrapping_add(number);
         let records = Some(RecordFile::open(&self.records)?);
         let plan = Plan { stocks, clients, probability: 0.5, seed, records, ..Plan::default() };
-        let leader = wait_healthy(&self.replicas).await?;
+        let leader = wait_healthy(self.context.printer, &self.replicas).await?;
         let victim = self.choose_victim(number, leader, seed);
 
         let mut load = Load::start(&self.context.frontend, self.context.printer, plan).await?;
@@ -335,7 +335,7 @@ impl Experiment<'_> {
         let seconds = |time: UnixMs| (time - start).round() / 1_000.0;
         let fault_window_s = (seconds(fault_at), seconds(load.now_ms()));
         self.guard.restore(victim.id).await?;
-        wait_healthy(&self.replicas).await?;
+        wait_healthy(self.context.printer, &self.replicas).await?;
         let away_s = (load.now_ms() - fault_at).round() / 1_000.0;
         sleep(HEALTHY_TIME).await;
         let clients = load.stop().await?;

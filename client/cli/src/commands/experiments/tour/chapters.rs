@@ -78,7 +78,7 @@ impl Tour<'_> {
     /// Chapter 2: shows the log entry of the first chapter's trade on every replica. That trade had this `key` and
     /// created order `number`. `log_end` is the index of the last log entry before the trade, where the search starts.
     pub(super) async fn find_it_in_the_log(&mut self, number: u64, key: &IdempotencyKey, log_end: u64) -> Result<()> {
-        let leader = wait_healthy(&self.replicas).await?;
+        let leader = wait_healthy(self.context.printer, &self.replicas).await?;
         let introduction = format!(
             "Each replica keeps a log: a numbered list of entries, such as trades. All replicas apply the same \
              entries in the same order, so they all get the same orders. One replica is the leader, currently \
@@ -122,7 +122,7 @@ impl Tour<'_> {
                             alive. If they stop, or the leader's connections close, the followers hold an election. \
                             We kill -9 the leader while four clients are trading.";
         self.console.chapter("3 of 7: Kill the leader", introduction).await?;
-        let leader = wait_healthy(&self.replicas).await?;
+        let leader = wait_healthy(self.context.printer, &self.replicas).await?;
         // Without a guard, the user kills the leader by hand, which can take minutes. Slow the clients down in that
         // case, because their orders are permanent.
         let pause = if self.guard.is_some() { Duration::ZERO } else { PAUSE_FOR_USER };
@@ -191,7 +191,7 @@ impl Tour<'_> {
         self.console.chapter("4 of 7: Restart the killed replica", &introduction).await?;
         self.restore(killed, Verb::Restart).await?;
         self.catch_up_by_snapshot().await?;
-        wait_healthy(&self.replicas).await?;
+        wait_healthy(self.context.printer, &self.replicas).await?;
         let healths = join_all(self.replicas.iter().map(Replica::health)).await;
         let number = healths.iter().flatten().map(|health| health.orders).min().unwrap_or(0);
         let is_equal = self.have_same_orders(number).await;
@@ -215,7 +215,7 @@ impl Tour<'_> {
         let Some(guard) = self.guard else { return self.console.text(why).await };
         self.console.text(&format!("{why} To see that, we kill a follower, trade, and compact the logs.")).await?;
         self.console.pause().await?;
-        let leader = wait_healthy(&self.replicas).await?;
+        let leader = wait_healthy(self.context.printer, &self.replicas).await?;
         let ids = self.replicas.iter().map(|replica| replica.id);
         let follower = ids.filter(|id| *id != leader).max().expect("there are several replicas");
         self.show_fault(Verb::Kill, follower, &guard.inject(follower, Verb::Kill).await?).await?;

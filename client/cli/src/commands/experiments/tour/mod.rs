@@ -153,7 +153,7 @@ pub async fn run(context: &Context, args: TourArgs) -> Result<()> {
     let count = replicas.len();
     ensure!(count >= REPLICAS_MIN, "the tour needs {REPLICAS_MIN} replicas, but the configuration has {count}");
     let guard = local_cluster(context, &args.cluster, &replicas).await?.map(FaultGuard::new);
-    context.printer.wait_for("a healthy cluster", wait_healthy(&replicas)).await?;
+    wait_healthy(context.printer, &replicas).await?;
     let tour = async |stocks: Vec<StockName>| {
         let mut tour = Tour {
             context,

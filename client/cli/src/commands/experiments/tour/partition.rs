@@ -25,7 +25,7 @@ impl Tour<'_> {
                             no longer reach the other replicas. We buy without waiting for an election.";
         self.console.chapter(TITLE, introduction).await?;
         for _ in 0..ATTEMPTS_MAX {
-            let id = wait_healthy(&self.replicas).await?;
+            let id = wait_healthy(self.context.printer, &self.replicas).await?;
             let old = self.replica(id)?.health().await?;
             let log_end = old.last_log_index.unwrap_or(0);
             let key = key_after(log_end);

@@ -17,7 +17,7 @@ impl Tour<'_> {
     /// Kills followers until the leader has no majority, and sends a trade, which gets no result. Then restarts the
     /// followers, and retries the trade with the same key to show that it creates one order.
     pub(super) async fn lose_the_majority(&mut self) -> Result<()> {
-        let leader = wait_healthy(&self.replicas).await?;
+        let leader = wait_healthy(self.context.printer, &self.replicas).await?;
         let ids: Vec<ReplicaId> = self.replicas.iter().map(|replica| replica.id).collect();
         let victims = victims(&ids, leader);
         let introduction = format!(
@@ -91,7 +91,7 @@ impl Tour<'_> {
         for id in rest {
             self.restore(*id, Verb::Restart).await?;
         }
-        wait_healthy(&self.replicas).await?;
+        wait_healthy(self.context.printer, &self.replicas).await?;
         self.console.text(&format!("The trade created order {number}, and every retry returns that order.")).await
     }
 }
