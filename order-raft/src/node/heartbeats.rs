@@ -54,6 +54,9 @@ pub(super) struct Observation<'a> {
     committed: Option<u64>,
     /// Whether this replica leads and has uncommitted entries.
     awaits_commit: bool,
+    sends_heartbeats: bool,
+    /// The time since this replica's own disk completed a sync.
+    unsynced_for: Duration,
     /// The other voters to which this replica has a working link.
     reached: BTreeMap<RaftId, Voter>,
 }
@@ -69,6 +72,13 @@ struct Voter {
     is_restoring: bool,
     /// How long the voter may take to store an entry, given its distance and its disk.
     timeout: Duration,
+}
+
+impl Voter {
+    /// Whether the voter would store an entry that reached it.
+    fn could_store(&self) -> bool {
+        self.unsynced_for < UNSYNCED_MAX && !self.is_full && !self.is_restoring
+    }
 }
 
 impl<'a> Observation<'a> {
@@ -95,6 +105,8 @@ impl<'a> Observation<'a> {
             term: report.current_term,
             committed,
             awaits_commit: report.replication.is_some() && report.last_log_index > committed,
+            sends_heartbeats: node.sends_heartbeats(),
+            unsynced_for: node.log.unsynced_for(),
             reached: others.filter_map(|id| Some((id, voter(id)?))).collect(),
         }
     }
@@ -108,25 +120,25 @@ impl<'a> Observation<'a> {
         is_quorum(self.members, &self.reached.keys().copied().chain([self.own]).collect())
     }
 
-    /// Whether the other voters that this replica reaches could store entries, and are a quorum without it.
-    pub(super) fn others_could_commit(&self) -> bool {
-        self.patience().is_some()
+    /// Whether a leader whose commits are late still has its majority, as when a large entry crosses a slow link. That
+    /// holds while a quorum could store the entry, unless the leader has fallen silent for lack of progress.
+    pub(super) fn expects_commit(&self) -> bool {
+        let others = self.reached.iter().filter(|(_, voter)| voter.could_store()).map(|(id, _)| *id);
+        let own = (self.unsynced_for < UNSYNCED_MAX).then_some(self.own);
+        self.sends_heartbeats && is_quorum(self.members, &others.chain(own).collect())
     }
 
     /// How long the leader may go without progress. `None` if the other voters could not commit without it either,
     /// because too many are down, have hung or full disks, or are receiving a snapshot. An election would then gain
     /// nothing, and would stop the reads that still work.
     fn patience(&self) -> Option<Duration> {
-        quorum_value(self.members, |id| {
-            let voter = self.reached.get(&id)?;
-            let could_store = voter.unsynced_for < UNSYNCED_MAX && !voter.is_full && !voter.is_restoring;
-            could_store.then_some(voter.timeout)
-        })
+        quorum_value(self.members, |id| Some(self.reached.get(&id).filter(|voter| voter.could_store())?.timeout))
     }
 
     /// How close the leader is to its next commit.
     fn progress(&self) -> Progress {
-        let lagging = self.reached.iter().filter(|(_, voter)| voter.matched <= self.committed);
+        // A snapshot can take much longer than an election, so its bytes are no reason to wait.
+        let lagging = self.reached.iter().filter(|(_, voter)| voter.matched <= self.committed && !voter.is_restoring);
         let position = |voter: &Voter| (voter.matched, voter.partly_received_bytes / PROGRESS_STEP_BYTES);
         let lagging = lagging.map(|(id, voter)| (*id, position(voter))).collect();
         Progress { term: self.term, committed: self.committed, lagging }
@@ -198,28 +210,55 @@ mod tests {
         seen.reached.retain(|id, _| !ids.contains(&id.replica));
     }
 
-    /// Replica 1 leads, and waits to commit entry 51. Returns its decision after ten seconds.
-    fn decision(voters: u64, change: Change) -> Option<Silence> {
-        let ids = (1..=voters).map(RaftId::initial);
-        let members = openraft::Membership::new_with_defaults(vec![ids.clone().collect()], []);
-        let members = StoredMembership::new(None, members);
+    fn members(voters: u64) -> StoredMembership {
+        let voters = (1..=voters).map(RaftId::initial).collect();
+        StoredMembership::new(None, openraft::Membership::new_with_defaults(vec![voters], []))
+    }
+
+    /// Replica 1 leads healthy followers, and waits to commit entry 51.
+    fn waiting(members: &StoredMembership) -> Observation<'_> {
         let healthy = |id| (id, Voter { matched: Some(50), timeout: STALL_MAX, ..Voter::default() });
+        Observation {
+            own: RaftId::initial(1),
+            members,
+            term: 7,
+            committed: Some(50),
+            awaits_commit: true,
+            sends_heartbeats: true,
+            unsynced_for: Duration::ZERO,
+            reached: members.voter_ids().skip(1).map(healthy).collect(),
+        }
+    }
+
+    /// The leader's decision after it has waited for ten seconds.
+    fn decision(voters: u64, change: Change) -> Option<Silence> {
+        let members = members(voters);
         let start = Instant::now();
         let mut heartbeats = Heartbeats::default();
         let mut decision = None;
         for second in 0..=10 {
-            let mut seen = Observation {
-                own: RaftId::initial(1),
-                members: &members,
-                term: 7,
-                committed: Some(50),
-                awaits_commit: true,
-                reached: ids.clone().skip(1).map(healthy).collect(),
-            };
+            let mut seen = waiting(&members);
             change(&mut seen, second);
             decision = heartbeats.why_silent(&seen, start + Duration::from_secs(second as u64));
         }
         decision
+    }
+
+    #[test]
+    fn a_late_commit_is_no_lost_majority_while_a_quorum_could_store_it() {
+        let members = members(3);
+        let without_one = |change: fn(&mut Observation<'_>)| {
+            let mut seen = waiting(&members);
+            lose(&mut seen, &[3]);
+            change(&mut seen);
+            seen.expects_commit()
+        };
+        assert!(waiting(&members).expects_commit() && without_one(|_| {}));
+        assert!(Observation { unsynced_for: UNSYNCED_MAX, ..waiting(&members) }.expects_commit());
+        assert!(!without_one(|seen| seen.unsynced_for = UNSYNCED_MAX));
+        assert!(!without_one(|seen| voter(seen, 2).unsynced_for = UNSYNCED_MAX));
+        assert!(!without_one(|seen| lose(seen, &[2])));
+        assert!(!Observation { sends_heartbeats: false, ..waiting(&members) }.expects_commit());
     }
 
     #[test]
@@ -247,6 +286,15 @@ mod tests {
                 "only pings arrive",
                 3,
                 |seen, second| voter(seen, 2).partly_received_bytes = second % 2 * 1_448,
+                Some(NoProgress),
+            ),
+            (
+                "only a snapshot arrives",
+                5,
+                |seen, second| {
+                    voter(seen, 2).is_restoring = true;
+                    voter(seen, 2).partly_received_bytes = second * 8_000;
+                },
                 Some(NoProgress),
             ),
             ("one link of four flaps", 5, |seen, second| lose(seen, &[2][..second % 2]), Some(NoProgress)),

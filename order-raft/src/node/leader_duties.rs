@@ -63,10 +63,7 @@ async fn run_ticks(node: &Node) -> ! {
             limit_log_size(node, &report).await;
         }
         let has_quorum = if report.state.is_leader() {
-            // A large entry on a slow link also delays commits. While its followers work, a leader that really makes no
-            // progress stops its heartbeats.
-            node.why_no_commit().is_none()
-                || (had_quorum && node.sends_heartbeats() && Observation::of(node, &report).others_could_commit())
+            node.why_no_commit().is_none() || (had_quorum && Observation::of(node, &report).expects_commit())
         } else {
             node.hears_leader()
                 || Observation::of(node, &report).reaches_quorum()

@@ -89,6 +89,7 @@ async fn a_leader_keeps_its_heartbeats_while_a_large_batch_crosses_narrow_links(
     let cluster = Cluster::start_on_network(1, "").await?;
     let (leader, followers) = cluster.leader_and_followers().await?;
     let followers: Vec<Name> = followers.iter().copied().map(Name::Replica).collect();
+    let term = cluster.health(leader).await?.term;
     // The entry has about 500 kB, so it needs at least four seconds.
     let narrow = LinkFault::Narrow { kbit_per_s: 1_000 };
     cluster.network()?.disturb(&followers, Direction::In, &[Name::Replica(leader)], narrow)?;
@@ -96,11 +97,11 @@ async fn a_leader_keeps_its_heartbeats_while_a_large_batch_crosses_narrow_links(
     let batch = json!({ "orders": (0..2_000).map(order).collect::<Vec<_>>() });
     // On a busy machine, the request can time out before the commit.
     let _ = cluster.client().post(format!("{}/orders/batch", cluster.url())).json(&batch).send().await;
-    wait_until("the batch is committed", || async {
-        cluster.health(leader).await.ok().filter(|it| it.orders == 2_000)
-    })
-    .await?;
+    let committed = || async { cluster.health(leader).await.ok().filter(|it| it.orders == 2_000) };
+    let health = wait_until("the batch is committed", committed).await?;
     let log = cluster.process(Name::Replica(leader))?.output();
+    ensure!(health.term == term, "the leader was deposed: {log}");
+    // With the long election timeouts of tests, the entry could arrive before the silence has any effect.
     ensure!(!log.contains("its entries are not reaching a majority"), "{log}");
     Ok(())
 }

@@ -79,10 +79,15 @@ pub(super) fn list(view: &View) -> Markup {
 /// Describes why the replicas commit nothing at the moment; `None` if they do, or if the cause is not theirs to fix.
 fn outage(view: &View) -> Option<Markup> {
     let (headline, explanation) = match view.condition.blocker? {
-        Blocker::Quorum | Blocker::Stalled => (
+        Blocker::Quorum => (
             "No quorum",
             "Too few replicas can work together, so no trade is committed and no leader can be elected. \
              Trading resumes as soon as a majority is back.",
+        ),
+        Blocker::Stalled => (
+            "No commits",
+            "A majority is running, but too few replicas are storing new entries, because their links or disks are \
+             slow or broken. Trades wait until a majority stores them.",
         ),
         Blocker::Leader => ("No leader", "A majority is running. Trades wait until it has elected a leader."),
         Blocker::NotBootstrapped | Blocker::LostCluster | Blocker::NoSpace | Blocker::Frontend => return None,

@@ -329,3 +329,14 @@ async fn only_a_majority_of_voters_from_before_its_term_shortens_the_wait_of_a_n
         assert_eq!(node.gate.has_outlasted_predecessors(term), is_over, "{voters:?} since {changed:?}");
     }
 }
+
+#[tokio::test]
+async fn a_leader_that_gets_too_little_cpu_time_reports_it() {
+    let cluster = Cluster::start(0).await;
+    wait_until("the health report shows the lag", || {
+        // The test shares the replica's only thread.
+        std::thread::sleep(Duration::from_millis(300));
+        cluster.node.health().timer_lag_ms >= 100
+    })
+    .await;
+}
