@@ -74,3 +74,19 @@ async fn a_stopped_replica_has_the_same_log_and_a_running_one_cannot_be_read() -
     cluster.check(None).await?;
     Ok(())
 }
+
+#[tokio::test]
+async fn following_says_how_to_end_an_outage() -> Result<()> {
+    let mut cluster = Cluster::start().await?;
+    let log = cluster.start_bazaar("log", &["log", "--follow"])?;
+    let orders = cluster.start_bazaar("orders", &["orders", "--follow", "--after", "0"])?;
+    let both_print = async |text: &str| {
+        let has_printed = || async { (log.output().contains(text) && orders.output().contains(text)).then_some(()) };
+        wait_until(&format!("both commands print '{text}'"), has_printed).await
+    };
+    ensure!(cluster.trade("before", "S1", "buy", 12_345).await?.0 == 200);
+    both_print("12345").await?;
+    cluster.kill(Name::Replica(2));
+    cluster.kill(Name::Replica(3));
+    both_print("hint: start replica-2, replica-3").await
+}

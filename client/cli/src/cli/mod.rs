@@ -268,7 +268,7 @@ async fn run_and_explain(Cli { global, command }: Cli) -> Exit {
     };
     let outage_exits = command.outage_exits();
     let exit = report(format, run(&context, command).await);
-    if outage_exits.contains(&exit) && format == Format::Table {
+    if outage_exits.contains(&exit) {
         status::explain_outage(&context).await;
     }
     exit

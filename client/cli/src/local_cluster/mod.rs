@@ -224,6 +224,11 @@ impl LocalCluster {
         Ok(paused)
     }
 
+    /// Stops all processes and returns the count. The caller must hold the lock.
+    pub(crate) async fn stop_all(&self) -> Result<usize> {
+        self.context.printer.wait_for("the processes to stop", self.directory.stop_all()).await
+    }
+
     /// The message that a process is paused, with the command that resumes it.
     fn paused(&self, name: Name) -> String {
         format!("{name} is paused; resume it with: {}", command_line(Verb::Resume, name))
@@ -515,6 +520,12 @@ pub(crate) fn running_data(context: &Context) -> Option<PathBuf> {
     let config = resolved(&context.config_path());
     let mut labels = Running::all().ok()?.into_iter().map(|process| process.label);
     Some(labels.find(|label| resolved(&label.config) == config)?.data)
+}
+
+/// Whether `name` is a paused process of a local cluster that uses this command's configuration file.
+pub(crate) fn is_paused(context: &Context, name: Name) -> bool {
+    let process = running_data(context).and_then(|data| ClusterDirectory::at(&data).running(name).ok()?);
+    process.is_some_and(|process| process.is_paused().unwrap_or(false))
 }
 
 /// Makes hints such as `bazaar cluster stop` include the running cluster's data directory, if that is not the default

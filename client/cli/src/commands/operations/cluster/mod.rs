@@ -286,7 +286,7 @@ async fn with_progress<T>(cluster: &LocalCluster, replica: Option<ReplicaId>, wo
 async fn stop(cluster: &LocalCluster) -> Result<String> {
     let directory = &cluster.directory;
     let _lock = if directory.exists()? { Some(directory.lock().await?) } else { None };
-    Ok(if directory.stop_all().await? > 0 { "stopped".into() } else { not_running(cluster) })
+    Ok(if cluster.stop_all().await? > 0 { "stopped".into() } else { not_running(cluster) })
 }
 
 /// Stops the cluster and deletes its data. Unless `is_confirmed` is set, it asks the user first. Returns a message for
@@ -306,7 +306,7 @@ async fn reset(cluster: &LocalCluster, is_confirmed: bool) -> Result<String> {
     // A restored cluster that was never started has no directory for the lock file yet, so create the directory.
     directory.make()?;
     let _lock = directory.lock().await?;
-    directory.stop_all().await?;
+    cluster.stop_all().await?;
     let was_secure = Credentials::of(directory).is_some();
     if directory.clear()? == 0 {
         return Ok(format!("there is no data to delete in {data}; nothing changed"));
@@ -378,7 +378,8 @@ async fn status(cluster: &LocalCluster) -> Result<()> {
     }
     if running.is_empty() {
         context.printer.print(&ClusterStatus { processes, cluster: None });
-        bail!(CliError::new(Exit::Unavailable, not_running(cluster)));
+        let start = hint::command("cluster start");
+        bail!(CliError::new(Exit::Unavailable, format!("{}; start one with: {start}", not_running(cluster))));
     }
     let mut frontends = Vec::new();
     for name in names.into_iter().filter(|name| matches!(name, Name::Frontend(_))) {

@@ -172,7 +172,7 @@ pub(super) async fn restart_all(cluster: &LocalCluster) -> Result<()> {
         .await?
         .iter()
         .try_for_each(|server| server.must_have_ports(directory))?;
-    directory.stop_all().await?;
+    cluster.stop_all().await?;
     drop(lock);
     start(cluster, &args).await
 }

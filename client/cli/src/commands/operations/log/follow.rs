@@ -1,6 +1,6 @@
 //! `bazaar log --follow`. Shows only committed entries, because a new leader may replace the others.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use bazaar_protocol::{ReplicaId, api::Health, status::raft_view::EntryView};
@@ -9,9 +9,10 @@ use serde::Serialize;
 use super::{ENTRIES_MAX, LogArgs, candidates, choose, text};
 use crate::{
     api::admin::Replica,
+    commands::operations::status::explain_outage,
     context::Context,
     output::{
-        Printer,
+        Printer, SILENCE_MAX,
         exit::Failure,
         terminal::{self, print_line},
     },
@@ -45,7 +46,15 @@ pub(super) async fn run(context: &Context, args: &LogArgs) -> Result<()> {
         ));
         after = newest(&health);
     }
+    // When the replica was last ready. `None` once the user has been told of the outage.
+    let mut ready_at = Some(Instant::now());
     loop {
+        if health.ready {
+            ready_at = Some(Instant::now());
+        } else if ready_at.take_if(|at| at.elapsed() >= SILENCE_MAX).is_some() {
+            context.printer.note_wait("the cluster to commit entries again");
+            explain_outage(context).await;
+        }
         match read_new(replica, &health, after).await {
             Ok(entries) if entries.is_empty() => tokio::time::sleep(POLL_PAUSE).await,
             Ok(entries) => {
@@ -64,7 +73,7 @@ pub(super) async fn run(context: &Context, args: &LogArgs) -> Result<()> {
                 tokio::time::sleep(RETRY_PAUSE).await;
             }
         }
-        (replica, health) = next_replica(&candidates, replica).await;
+        (replica, health) = next_replica(context, &candidates, replica).await;
         // After a restore, the same index means another entry, so the position must be chosen again.
         let Some(now) = &health.cluster_id else { continue };
         let before = cluster.replace(now.clone());
@@ -89,7 +98,7 @@ async fn read_new(replica: &Replica, health: &Health, after: u64) -> Result<Vec<
 
 /// Chooses the replica to read from next, and returns it with its health. The current replica is kept while it is
 /// ready. If no replica is responding, this waits until one does.
-async fn next_replica<'a>(candidates: &'a [Replica], current: &'a Replica) -> (&'a Replica, Health) {
+async fn next_replica<'a>(context: &Context, candidates: &'a [Replica], current: &'a Replica) -> (&'a Replica, Health) {
     let health = current.health().await;
     if let Ok(health) = &health
         && (health.ready || candidates.len() == 1)
@@ -110,6 +119,7 @@ async fn next_replica<'a>(candidates: &'a [Replica], current: &'a Replica) -> (&
             }
             Err(_) if !has_noted => {
                 terminal::print_note("no replica is responding; waiting");
+                explain_outage(context).await;
                 has_noted = true;
             }
             Err(_) => {}

@@ -38,6 +38,8 @@ pub(super) enum Step {
     Start(Vec<Name>),
     /// Check the network to this unresponsive process, or restart the process.
     Restart(Name),
+    /// Resume this paused process of a local cluster.
+    Resume(Name),
     /// Reconnect this isolated replica.
     Heal(Name),
     /// Replace this voter, whose data directory is empty.

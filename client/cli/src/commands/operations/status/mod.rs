@@ -60,12 +60,12 @@ use self::{
 };
 use crate::{
     context::Context,
-    local_cluster::{Name, hint_at_running_cluster},
+    local_cluster::{Name, hint_at_running_cluster, is_paused},
     output::{
         Report,
         exit::{CliError, Exit},
         or_dash, table, table_text,
-        terminal::print_note,
+        terminal::{Format, print_note},
         verdict_cell, wrapped,
     },
 };
@@ -307,10 +307,12 @@ pub async fn run(context: &Context, args: StatusArgs) -> Result<()> {
     report.verdict()
 }
 
-/// Prints what is wrong with the cluster and how to bring it back, after another command has failed. Prints nothing if
-/// there is nothing to do, or if the default configuration may describe another cluster than `--url`.
+/// Prints what is wrong with the cluster and how to bring it back, for another command that cannot go on. Prints
+/// nothing if there is nothing to do, if the output is JSON, or if the default configuration may describe another
+/// cluster than `--url`.
 pub(crate) async fn explain_outage(context: &Context) {
-    let Some(config) = context.cluster().ok().filter(|_| context.is_config_intended()) else { return };
+    let is_wanted = context.printer.format == Format::Table && context.is_config_intended();
+    let Some(config) = context.cluster().ok().filter(|_| is_wanted) else { return };
     let report = collect(context, &config, FirstFrontend::Guessed, &[]).await;
     // Without the operator's credentials, the report would only be about those.
     if report.next_steps.is_empty() || !report.denied.is_empty() {
@@ -336,6 +338,14 @@ pub(crate) async fn collect(
         assess(&survey.reports, survey.catalog.as_ref().map(outage::catalog_problem).as_ref(), &frontends);
     let outages = diagnosis::outages(&survey);
     let mut next_steps = diagnosis::next_steps(blocker, &outages);
+    for step in &mut next_steps {
+        // Over the network, a paused process looks like a broken link.
+        if let Step::Restart(name) = *step
+            && is_paused(context, name)
+        {
+            *step = Step::Resume(name);
+        }
+    }
     next_steps.extend(better_leader.map(Step::Transfer));
     next_steps.extend(diagnosis::frontend_steps(&survey, blocker));
     let rows = survey.replicas.iter().zip(&survey.reports).zip(&survey.digests);

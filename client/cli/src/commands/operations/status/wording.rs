@@ -54,6 +54,7 @@ impl fmt::Display for Step {
                 let restart = hint::control(command_line(Verb::Restart, *name));
                 write!(f, "check the network to {name}, or restart it {restart}")
             }
+            Self::Resume(name) => write!(f, "{name} is paused; resume it with: {}", command_line(Verb::Resume, *name)),
             Self::Heal(name) => write!(f, "reconnect {name} with: {}", command_line(Verb::Heal, *name)),
             Self::Replace(id) => {
                 let replace = hint::command(format!("members replace {id}"));

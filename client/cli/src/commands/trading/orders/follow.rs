@@ -4,10 +4,12 @@ use anyhow::{Result, bail};
 use bazaar_protocol::api::{OrderView, events::EventView};
 use serde::{Serialize, de::DeserializeOwned};
 use stock_bazaar::{Error, Feed, Start};
+use tokio::sync::watch;
 
 use super::{OrdersArgs, details, events};
 use crate::{
     api::frontend::explained,
+    commands::operations::status::explain_outage,
     context::Context,
     output::{
         exit::Failure,
@@ -54,7 +56,10 @@ async fn follow<T: Serialize + DeserializeOwned + Send + 'static>(
     let has_gaps =
         !context.wait_for(context.frontend.sees_all_orders()).await.map_err(explain)? || args.account.is_some();
     let mut feed = context.wait_for(open).await.map_err(|error| explain(error.into()))?;
+    let (disconnected_after, disconnections) = watch::channel(None);
     feed.on_disconnect(move |cursor, why, wait| {
+        // The attempts to reconnect during one outage all have the same cursor.
+        disconnected_after.send_if_modified(|last| last.replace(cursor.number) != Some(cursor.number));
         let wait_ms = wait.as_millis();
         print_note(&format!("disconnected after {noun} {} ({why}); reconnecting in {wait_ms} ms", cursor.number));
     });
@@ -85,12 +90,22 @@ async fn follow<T: Serialize + DeserializeOwned + Send + 'static>(
         }
         Ok(())
     };
-    until_interrupted(print).await?;
+    tokio::select! {
+        printed = until_interrupted(print) => printed?,
+        () = explain_outages(context, disconnections) => {}
+    };
     // If stdout was closed, we cannot know which order its reader saw last, so we suggest no cursor.
     if context.printer.format == Format::Table && !is_output_closed {
         print_note(&format!("continue with --after {}", feed.cursor()));
     }
     Ok(())
+}
+
+/// Says how to bring the cluster back, whenever the feed reports a new disconnection. Runs as long as the feed exists.
+async fn explain_outages(context: &Context, mut disconnections: watch::Receiver<Option<u64>>) {
+    while disconnections.changed().await.is_ok() {
+        explain_outage(context).await;
+    }
 }
 
 /// Formats an order as one line of `bazaar orders --follow`.
