@@ -61,7 +61,9 @@ pub(super) fn diagnose<'a>(
             };
             Diagnosis { verdict, findings: replicas.absent }
         }
-        leader => replicas.without_ready_leader(leader),
+        // A leader that is cut off does not know that it was deposed, but a voter with a higher term shows it.
+        leader => replicas
+            .without_ready_leader(leader.filter(|leader| replicas.voters.iter().all(|it| it.term <= leader.term))),
     }
 }
 

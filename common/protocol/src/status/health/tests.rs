@@ -244,6 +244,16 @@ fn a_leader_whose_entries_no_quorum_stores_is_unavailable_and_each_cause_is_name
 }
 
 #[test]
+fn a_deposed_leader_is_not_said_to_lead() {
+    let mut deposed = blaming(leader(), &[1, 2]);
+    deposed.health.as_mut().unwrap().ready = false;
+    let mut survivor = blaming(follower(1), &[2, 3]);
+    survivor.health.as_mut().unwrap().term += 1;
+    let found = assess(&[survivor, down(2, "refused"), deposed], None, &ready());
+    assert!(found.blocker == Some(Blocker::Stalled) && !found.summary.contains("leads term"), "{}", found.summary);
+}
+
+#[test]
 fn corrupt_replicas_are_not_taken_for_a_new_cluster() {
     let corrupt = [1, 2, 3].map(|id| blaming(replica(id, Role::Joining, None), &[id]));
     assert_eq!(assess(&corrupt, None, &ready()).blocker, Some(Blocker::Quorum));
