@@ -37,6 +37,15 @@ impl Node {
         self.note_absence_as_of(&self.raft_metrics(), event);
     }
 
+    /// Whether `event` reports a new snapshot that came from the leader. Its installation has an event of its own.
+    pub(super) fn is_received_snapshot(&self, event: &EventDetails) -> bool {
+        let EventDetails::Snapshot { index: new } = *event else { return false };
+        let is_its_installation =
+            |event: &RaftEvent| matches!(event.details, EventDetails::SnapshotInstalled { index, .. } if index == new);
+        // Raft may report the snapshot before or after the installation is recorded.
+        self.condition.installing.try_lock().is_err() || self.events.all().iter().any(is_its_installation)
+    }
+
     fn note_absence_as_of(&self, raft: &RaftMetrics, event: EventDetails) {
         self.events.note_with_log(raft.current_term, event, Some(recorded_log(raft)));
         if since_absence(&self.events.all()).len() == 1 {

@@ -72,7 +72,7 @@ mod upgrade;
 
 use std::{
     cmp::Reverse,
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     path::PathBuf,
     sync::{
         Arc,
@@ -520,7 +520,7 @@ impl Node {
         let mut snapshot = self.raft.watch_snapshot_progress();
         let mut all = self.raft.metrics();
         let mut before = self.status();
-        let mut voters = self.voters();
+        let mut voters: BTreeSet<RaftId> = self.membership().voter_ids().collect();
         loop {
             let role = role_of(&server.borrow_and_update());
             let status = self.status();
@@ -530,12 +530,16 @@ impl Node {
             }
             // Read the status again, because it depends on the term that the gate has just been given.
             let after = self.status();
-            for event in describe(&before, &after) {
+            for event in describe(&before, &after).into_iter().filter(|event| !self.is_received_snapshot(event)) {
                 self.events.note(after.term, event);
             }
-            if self.voters() != voters {
-                voters = self.voters();
-                let voters = voters.iter().map(|voter| voter.id).collect();
+            // A change is complete when the joint membership has ended. The first members that an empty replica learns
+            // of are no change.
+            if let [now] = &self.membership().membership().get_joint_config()[..]
+                && *now != voters
+                && !std::mem::replace(&mut voters, now.clone()).is_empty()
+            {
+                let voters = now.iter().map(|voter| voter.replica).collect();
                 self.events.note(after.term, EventDetails::VotersChanged { voters });
             }
             before = after;

@@ -334,9 +334,17 @@ async fn a_replacement_shows_its_catch_up_and_a_restart_records_nothing_old() ->
     for step in ["replica 1 started with an empty log", "installed a snapshot", "replica 1 caught up"] {
         ensure!(replaced.contains(step), "{replaced}");
     }
+    let has_new_voters = |event: &EventDetails| matches!(event, EventDetails::VotersChanged { .. });
+    for id in [1, 2] {
+        let recorded = || async { cluster.prepared.events(id).await.ok().filter(|all| all.iter().any(has_new_voters)) };
+        let events = wait_until("the new voters are recorded", recorded).await?;
+        let has_compacted = events.iter().any(|event| matches!(event, EventDetails::Snapshot { .. }));
+        ensure!(events.iter().filter(|it| has_new_voters(it)).count() == 1 && has_compacted == (id == 2), "{events:?}");
+    }
     cluster.succeeds(&["restart", "1"])?;
     cluster.succeeds(&["resume", "1"])?;
-    let events = cluster.prepared.events(1).await?;
+    // The first request may use a connection from before the restart.
+    let events = wait_until("replica 1 responds", || async { cluster.prepared.events(1).await.ok() }).await?;
     let mut since_start = events.iter().rev().take_while(|event| !matches!(event, EventDetails::Started { .. }));
     let is_false = |event: &EventDetails| {
         matches!(event, EventDetails::Snapshot { .. } | EventDetails::VotersChanged { .. } | EventDetails::Resumed)
