@@ -130,6 +130,9 @@ pub(crate) fn catch_ups(replicas: &[ReplicaState], failovers: &[ObservedFailover
     // The founding members start with the first entry in their logs. A replica that joins later starts with none.
     let has_joined = |it: &CatchUp| it.own_steps().any(|step| step.log.as_ref().is_some_and(|log| log.last.is_none()));
     all.retain(|it| (it.old_term > 0 || has_joined(it)) && !is_shown(it) && it.steps.iter().any(matters));
+    // When a failover drops off the list, the catch-up that it contained must not appear in its place.
+    let oldest_term = failovers.get(STORIES_MAX - 1).map_or(0, |oldest| oldest.failover.term);
+    all.retain(|it| it.term >= oldest_term);
     all.sort_by_key(|it| std::cmp::Reverse(it.steps.last().map(|step| step.at as u64)));
     all.truncate(STORIES_MAX);
     all

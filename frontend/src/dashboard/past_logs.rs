@@ -38,7 +38,8 @@ pub(crate) fn of_failover(failover: &Failover, replicas: &[ReplicaId], history: 
             |log: &LogView| log.terms.iter().chain(&log.purged).all(|it| it.term <= failover.old_term);
         let Some((step, log)) = first.filter(|(_, log)| is_from_old_leader(log)) else { continue };
         lane.is_complete = !matches!(step.action, Action::Truncated { .. });
-        lane.log = Some(log);
+        // A replica stores its commit index late, so the one that it finds at a restart is not the one that it had.
+        lane.log = Some(LogView { committed: log.committed.filter(|_| step.action != Action::Restarted), ..log });
     }
     let mut all = vec![replay.lanes.clone()];
     for number in 0..steps.len() {

@@ -48,7 +48,8 @@ function showView() {
 // --- Events. `EventSource` cannot send a token, so this reads them from the body of a normal request. ---
 
 const STALE_AFTER_MS = 4000;
-const RESULT_SHOWN_MS = 10_000;
+const RESULT_SHOWN_MS = 2000;
+const ERROR_SHOWN_MS = 10_000;
 const RECONNECT_AFTER_MS = 1000;
 
 let connection = new AbortController();
@@ -406,11 +407,12 @@ async function control(verb, name) {
   const lines = data?.output.split("\n").filter((line) => !/^( |\d+ ms )/.test(line));
   output.textContent = error ? error.message : lines.join("; ");
   // The next command may come from a terminal, and would make this result stale.
+  const shownMs = error ? ERROR_SHOWN_MS : RESULT_SHOWN_MS;
   resultTimer = setTimeout(() => {
     resultTimer = undefined;
     output.classList.remove("bad");
     showControls();
-  }, RESULT_SHOWN_MS);
+  }, shownMs);
 }
 
 function handleClick(event) {

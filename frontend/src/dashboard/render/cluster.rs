@@ -59,8 +59,7 @@ pub(super) fn diagram(view: &View, verbs: Verbs<'_>) -> Markup {
         (picture.render())
         @if let Some(replica) = view.replicas.iter().find(|replica| lacks_leader(replica)) {
             p.note #pre-vote {
-                "Replica " (replica.id) " has no leader, but is not a candidate. It first asks whether a majority would "
-                "vote for it (pre-vote), and raises its term only if it could win."
+                "Replica " (replica.id) " has no leader. It runs for election only if a majority agrees (pre-vote)."
             }
         }
     }

@@ -128,7 +128,7 @@ impl Table<'_> {
                         (Some(index), ..) => { "commit index " (grouped(index)) }
                         (None, true, true) => "commit index –",
                         (None, true, false) => "no data",
-                        (None, false, true) => (if self.is_live { "last known log" } else { "at least these" }),
+                        (None, false, true) => (if self.is_live { "last known log" } else { "may have more" }),
                         (None, false, false) => "log unknown",
                     } }
                 }
