@@ -91,7 +91,7 @@ async fn a_leader_keeps_its_heartbeats_while_a_large_batch_crosses_narrow_links(
     let followers: Vec<Name> = followers.iter().copied().map(Name::Replica).collect();
     let term = cluster.health(leader).await?.term;
     // The entry has about 500 kB, so it needs at least four seconds.
-    let narrow = LinkFault::Narrow { kbit_per_s: 1_000 };
+    let narrow = LinkFault::Paced { kbit_per_s: 1_000 };
     cluster.network()?.disturb(&followers, Direction::In, &[Name::Replica(leader)], narrow)?;
     let order = |number| json!({ "key": format!("{number:z>250}"), "name": "S1", "type": "buy", "quantity": 1 });
     let batch = json!({ "orders": (0..2_000).map(order).collect::<Vec<_>>() });

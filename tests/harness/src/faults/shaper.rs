@@ -26,6 +26,8 @@ const PACKET: usize = 14;
 const TO_IP: usize = PACKET + 19;
 /// The device has no offloads, so the kernel splits larger segments first.
 const FRAME_BYTES_MAX: usize = PACKET + 1_500;
+/// Where the two TCP ports are in an IP packet without options.
+const PORTS: std::ops::Range<usize> = 20..24;
 /// A throttled link drops packets that would wait longer, like a router whose buffer is full.
 const QUEUE_TIME_MAX: Duration = Duration::from_millis(500);
 /// A packet that is held this long counts as affected.
@@ -42,6 +44,8 @@ pub enum LinkFault {
     Delayed(Duration),
     /// They pass at this rate, which must be above 0.
     Narrow { kbit_per_s: u64 },
+    /// Those of each TCP connection pass at this rate, and none is dropped. So TCP never pauses for a retransmission.
+    Paced { kbit_per_s: u64 },
     /// Larger IP packets are dropped, and no ICMP message tells the sender.
     SmallMtu { bytes: usize },
     /// The link flaps: down for this long, then up for as long.
@@ -74,20 +78,32 @@ struct Link {
     since: Instant,
     /// When a throttled link's queue will be drained.
     idle_at: Instant,
+    /// The same for each connection of a paced link, by its two ports.
+    connections_idle_at: BTreeMap<Vec<u8>, Instant>,
 }
 
 impl Link {
-    /// When a packet that is sent now arrives, or `None` if it is dropped.
-    fn arrival(&mut self, now: Instant, packet_bytes: usize) -> Option<Instant> {
+    fn new(fault: LinkFault, now: Instant) -> Self {
+        Self { fault, since: now, idle_at: now, connections_idle_at: BTreeMap::new() }
+    }
+
+    /// When an IP packet that is sent now arrives, or `None` if it is dropped.
+    fn arrival(&mut self, now: Instant, packet: &[u8]) -> Option<Instant> {
+        let packet_bytes = packet.len();
+        let enqueue = |idle_at: &mut Instant, kbit_per_s: u64| {
+            *idle_at = now.max(*idle_at) + Duration::from_micros(packet_bytes as u64 * 8_000 / kbit_per_s);
+            Some(*idle_at)
+        };
         match self.fault {
             LinkFault::Silent => None,
             LinkFault::Lossy { percent } if rand::random_ratio(percent, 100) => None,
             LinkFault::Lossy { .. } => Some(now),
             LinkFault::Delayed(delay) => Some(now + delay),
             LinkFault::Narrow { .. } if self.idle_at > now + QUEUE_TIME_MAX => None,
-            LinkFault::Narrow { kbit_per_s } => {
-                self.idle_at = self.idle_at.max(now) + Duration::from_micros(packet_bytes as u64 * 8_000 / kbit_per_s);
-                Some(self.idle_at)
+            LinkFault::Narrow { kbit_per_s } => enqueue(&mut self.idle_at, kbit_per_s),
+            LinkFault::Paced { kbit_per_s } => {
+                let ports = packet.get(PORTS).unwrap_or_default().to_vec();
+                enqueue(self.connections_idle_at.entry(ports).or_insert(now), kbit_per_s)
             }
             LinkFault::SmallMtu { bytes } => (packet_bytes <= bytes).then_some(now),
             LinkFault::Flapping(phase) => ((now - self.since).as_nanos() / phase.as_nanos() % 2 == 1).then_some(now),
@@ -105,15 +121,14 @@ pub(super) struct Shaper {
 
 impl Shaper {
     pub(super) fn set(&mut self, from: u8, to: u8, fault: LinkFault) {
-        let now = Instant::now();
-        self.links.insert((from, to), Link { fault, since: now, idle_at: now });
+        self.links.insert((from, to), Link::new(fault, Instant::now()));
     }
 
     fn arrival(&mut self, frame: &[u8]) -> Option<Instant> {
         let now = Instant::now();
         // The link is healed, and its sender is about to bypass the shaper again.
         let Some(link) = self.links.get_mut(&(frame[FROM_HARDWARE], frame[TO_IP])) else { return Some(now) };
-        let arrival = link.arrival(now, frame.len() - PACKET);
+        let arrival = link.arrival(now, &frame[PACKET..]);
         self.counts.bytes += frame.len() as u64;
         self.counts.affected += u64::from(arrival.is_none_or(|arrival| arrival >= now + NOTICEABLE));
         arrival
@@ -181,8 +196,10 @@ mod tests {
     /// Sends packets, given as (millisecond, bytes), and returns the milliseconds at which they arrive.
     fn arrivals<const N: usize>(fault: LinkFault, packets: [(u64, usize); N]) -> [Option<u128>; N] {
         let since = Instant::now();
-        let mut link = Link { fault, since, idle_at: since };
-        packets.map(|(ms, bytes)| Some((link.arrival(since + Duration::from_millis(ms), bytes)? - since).as_millis()))
+        let mut link = Link::new(fault, since);
+        packets.map(|(ms, bytes)| {
+            Some((link.arrival(since + Duration::from_millis(ms), &vec![0; bytes])? - since).as_millis())
+        })
     }
 
     #[test]
