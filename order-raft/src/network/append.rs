@@ -32,9 +32,7 @@ use crate::raft::types::{LogId, TypeConfig};
 
 /// The maximum number of in-flight appends per follower.
 pub(super) const PIPELINE_APPENDS_MAX: usize = 16;
-/// If no entries follow a commit for this long, the follower gets the commit index in a separate append.
-const COMMIT_DELAY_MAX: Duration = Duration::from_millis(5);
-/// Under load, an append carries the commit index only once per this many bytes of entries. That is about fifty trades,
+/// An append carries the commit index only once per this many bytes of entries. That is about fifty trades,
 /// which a follower applies in less time than one fsync.
 const COMMIT_EVERY_BYTES: usize = 4 * 1024;
 /// The minimum delay before an unacknowledged heartbeat is retried. Reads that arrive meanwhile share the retry.
@@ -88,22 +86,21 @@ impl Follower {
 pub(super) fn replicate(
     follower: Follower,
     first: Request,
-    rest: impl Stream<Item = Request> + Send + Unpin,
+    rest: impl Stream<Item = Request> + Send,
 ) -> impl Stream<Item = AppendItem> + Send {
     // Pipeline the appends without waiting for replies (Raft dissertation, section 10.2.2). They share one link, so
     // they arrive in order.
-    let replies =
-        stream::once(future::ready(first)).chain(commit_in_steps(skip_empty_appends(rest))).map(move |request| {
-            let previous = request.prev_log_id;
-            let last = last_log_id(&request);
-            let reply = follower.append(request);
-            async move {
-                match reply.await {
-                    Ok(response) => append_item(response, previous, last),
-                    Err(error) => Err(error.into()),
-                }
+    let replies = stream::once(future::ready(first)).chain(commit_in_steps(rest)).map(move |request| {
+        let previous = request.prev_log_id;
+        let last = last_log_id(&request);
+        let reply = follower.append(request);
+        async move {
+            match reply.await {
+                Ok(response) => append_item(response, previous, last),
+                Err(error) => Err(error.into()),
             }
-        });
+        }
+    });
     pipeline(replies)
 }
 
@@ -147,29 +144,17 @@ async fn repeat_heartbeat(follower: &Follower, request: Request) -> Infallible {
     future::pending().await
 }
 
-/// Drops empty appends if another append follows soon. They only tell the follower the commit index, which can wait
-/// under load. Raft needs no reply to them, because a reply acknowledges all earlier appends.
-fn skip_empty_appends(input: impl Stream<Item = Request> + Send + Unpin) -> impl Stream<Item = Request> + Send {
-    stream::unfold(input.fuse(), |mut input| async move {
-        let mut request = input.next().await?;
-        let deadline = tokio::time::Instant::now() + COMMIT_DELAY_MAX;
-        while request.entries.is_empty() {
-            let Ok(Some(next)) = tokio::time::timeout_at(deadline, input.next()).await else { break };
-            request = next;
-        }
-        Some((request, input))
-    })
-}
-
-/// Removes the commit index from most appends, so that a busy follower learns it in larger steps. No trade waits for a
-/// follower to apply an entry, and applying many entries together is much less work. Each heartbeat still carries the
-/// index, so the follower is never far behind.
+/// Lets a follower learn the commit index in larger steps. No trade waits for a follower to apply an entry, and applying
+/// many entries together is much less work. Each heartbeat still carries the index, so the follower is never far behind.
+///
+/// This drops the empty appends with which Raft reports each commit, and removes the index from most others. Raft needs
+/// no reply to a dropped append, because a reply acknowledges all earlier ones.
 pub(super) fn commit_in_steps(appends: impl Stream<Item = Request>) -> impl Stream<Item = Request> {
     // Command bytes sent since an append last carried the commit index.
     let mut untold_bytes = 0;
-    appends.map(move |mut request| {
+    appends.filter(|request| future::ready(!request.entries.is_empty())).map(move |mut request| {
         untold_bytes += command_bytes(&request);
-        if !request.entries.is_empty() && untold_bytes < COMMIT_EVERY_BYTES {
+        if untold_bytes < COMMIT_EVERY_BYTES {
             request.leader_commit = None;
         } else {
             untold_bytes = 0;

@@ -513,7 +513,7 @@ impl Node {
     ///
     /// # Errors
     /// If Raft stopped, for example because its storage failed. The process must exit.
-    pub async fn follow_raft(&self, shutdown: CancellationToken) -> anyhow::Result<()> {
+    pub async fn follow_raft(self: Arc<Self>, shutdown: CancellationToken) -> anyhow::Result<()> {
         // Raft updates its full metrics about ten times per trade. So the loop normally wakes only for the role, the
         // members and the snapshot, which rarely change.
         let mut server = self.raft.server_metrics();

@@ -14,7 +14,7 @@ use bazaar_runtime::{
     storage::data_dir::DataDir,
     telemetry::metrics::{self, DATA},
 };
-use tokio_util::sync::CancellationToken;
+use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 use crate::{
     backup::replacement,
@@ -103,11 +103,13 @@ pub async fn run(
         }
         listen.cancel();
     };
+    // On a follower, each append wakes this future. In a task of its own, that does not also poll the listeners below.
+    let following = AbortOnDropHandle::new(tokio::spawn(Arc::clone(&node).follow_raft(work.clone())));
     let result = tokio::select! {
         biased;
         // This branch comes first, because its error is clearer than the one that Raft reports when an apply fails.
         fault = state.failed() => Err(fault.into()),
-        result = node.follow_raft(work.clone()) => result,
+        ended = following => ended.unwrap_or_else(|panic| Err(panic.into())),
         (result, ()) = async { tokio::join!(serving, stopping) } => result,
         // A replica without one of its tasks looks healthy but does nothing. Exit, so that another replica can lead.
         Some(ended) = tasks.join_next() => Err(anyhow::anyhow!("a background task stopped unexpectedly: {ended:?}")),

@@ -147,20 +147,19 @@ async fn a_follower_learns_the_commit_index_in_steps() {
     });
     let sent = super::append::commit_in_steps(stream::iter(appends.chain([commit(9)])));
     let told: Vec<_> = sent.map(|request| request.leader_commit.map(|id| id.index)).collect().await;
-    assert_eq!(told, [None, None, None, Some(3), None, None, None, Some(7), None, Some(9)]);
+    assert_eq!(told, [None, None, None, Some(3), None, None, None, Some(7), None]);
 }
 
 #[tokio::test]
-async fn a_commit_index_waits_for_the_next_entries_but_not_forever() {
+async fn only_the_first_append_of_a_stream_may_be_empty() {
     let peer = TestPeer::responsive();
     let server = TestServer::start(peer.clone()).await;
     let mut client = server.client().await;
     let burst = stream::iter([commit(0), append(1), commit(1), commit(1), append(2), commit(2)]);
-    let responses = client.stream_append(burst.chain(stream::pending()), option()).await.unwrap();
-    let responses: Vec<_> = responses.take(4).map(|response| response.unwrap().unwrap().unwrap().index).collect().await;
-    assert_eq!(responses, [0, 1, 2, 2]);
-    // The first append is sent immediately, and the last one after a delay. Both are empty.
-    assert_eq!(peer.wait_for_started(4).await, [0, 1, 2, 0]);
+    let responses = client.stream_append(burst, option()).await.unwrap();
+    let responses: Vec<_> = responses.map(|response| response.unwrap().unwrap().unwrap().index).collect().await;
+    // Raft probes a follower's log with the first one, so it needs a reply.
+    assert_eq!(responses, [0, 1, 2]);
 }
 
 /// Raft expects a response to each of its requests or a later one.
@@ -172,7 +171,7 @@ async fn raft_continues_without_responses_to_dropped_appends() {
     let directory = tempfile::TempDir::new().unwrap();
     let log = LogStore::open(&directory.path().join("raft"), |fault| panic!("{fault}")).unwrap();
     let state = StateMachine::new(ReplicatedState::open(directory.path()).unwrap());
-    // Heartbeats are off because they are empty appends too, so the leader's lease must outlast the test.
+    // Heartbeats are off so that their replies cannot help, and so the leader's lease must outlast the test.
     let config = openraft::Config {
         enable_heartbeat: false,
         election_timeout_min: 600_000,
@@ -184,14 +183,10 @@ async fn raft_continues_without_responses_to_dropped_appends() {
     leader.trigger().elect(false).await.unwrap();
     leader.wait(Some(WAIT_MAX)).leader_with_quorum_acked(None, "the follower votes for it").await.unwrap();
     let nothing = LogCommand::encode(&Command::new(Vec::<bazaar_shop::Operation>::new()));
-    // Each write triggers an empty append, which is dropped only if the next write follows within milliseconds.
-    // So a busy machine needs more writes.
-    let without_entries = || peer.started.borrow().iter().filter(|first| **first == 0).count();
+    // Each commit triggers an empty append.
     let writing = async {
-        let mut writes = 0;
-        while writes < without_entries() + DROPPED {
+        for _ in 0..DROPPED {
             leader.client_write(nothing.clone()).await.unwrap();
-            writes += 1;
         }
     };
     tokio::time::timeout(WAIT_MAX, writing).await.expect("appends are dropped, and Raft continues");
