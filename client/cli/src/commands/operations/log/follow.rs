@@ -52,7 +52,7 @@ pub(super) async fn run(context: &Context, args: &LogArgs) -> Result<()> {
         if health.ready {
             ready_at = Some(Instant::now());
         } else if ready_at.take_if(|at| at.elapsed() >= SILENCE_MAX).is_some() {
-            context.printer.note_wait("the cluster to commit entries again");
+            context.printer.note_wait(&format!("replica {} to commit entries again", replica.id));
             explain_outage(context).await;
         }
         match read_new(replica, &health, after).await {

@@ -1,10 +1,12 @@
 //! `bazaar orders --follow`: prints a client library feed and checks it for gaps.
 
+use std::time::Duration;
+
 use anyhow::{Result, bail};
 use bazaar_protocol::api::{OrderView, events::EventView};
 use serde::{Serialize, de::DeserializeOwned};
 use stock_bazaar::{Error, Feed, Start};
-use tokio::sync::watch;
+use tokio::{sync::watch, time::sleep};
 
 use super::{OrdersArgs, details, events};
 use crate::{
@@ -17,6 +19,9 @@ use crate::{
         terminal::{Format, print_hint, print_line, print_note, until_interrupted},
     },
 };
+
+/// The feed tries to reconnect far more often than the user needs to be told how to end an outage.
+const EXPLAIN_EVERY: Duration = Duration::from_secs(30);
 
 /// An order or an event in JSON output.
 #[derive(Serialize)]
@@ -56,10 +61,9 @@ async fn follow<T: Serialize + DeserializeOwned + Send + 'static>(
     let has_gaps =
         !context.wait_for(context.frontend.sees_all_orders()).await.map_err(explain)? || args.account.is_some();
     let mut feed = context.wait_for(open).await.map_err(|error| explain(error.into()))?;
-    let (disconnected_after, disconnections) = watch::channel(None);
+    let (disconnected, disconnections) = watch::channel(());
     feed.on_disconnect(move |cursor, why, wait| {
-        // The attempts to reconnect during one outage all have the same cursor.
-        disconnected_after.send_if_modified(|last| last.replace(cursor.number) != Some(cursor.number));
+        disconnected.send_replace(());
         let wait_ms = wait.as_millis();
         print_note(&format!("disconnected after {noun} {} ({why}); reconnecting in {wait_ms} ms", cursor.number));
     });
@@ -101,10 +105,11 @@ async fn follow<T: Serialize + DeserializeOwned + Send + 'static>(
     Ok(())
 }
 
-/// Says how to bring the cluster back, whenever the feed reports a new disconnection. Runs as long as the feed exists.
-async fn explain_outages(context: &Context, mut disconnections: watch::Receiver<Option<u64>>) {
+/// Says how to bring the cluster back, while the feed reports disconnections. Runs as long as the feed exists.
+async fn explain_outages(context: &Context, mut disconnections: watch::Receiver<()>) {
     while disconnections.changed().await.is_ok() {
         explain_outage(context).await;
+        sleep(EXPLAIN_EVERY).await;
     }
 }
 
