@@ -247,6 +247,9 @@ cargo_release() {
   fi
   # Otherwise leave it to Cargo, which knows more places for a limit than build_jobs does.
   if [ "$jobs" -lt "$(processors)" ] || [ -n "${CARGO_BUILD_JOBS:-}" ]; then settings+=(CARGO_BUILD_JOBS="$jobs"); fi
+  case $1 in
+    test|nextest*) settings+=(RUSTC_WRAPPER="$root/scripts/build/rustc-for-tests" USER_RUSTC_WRAPPER="${RUSTC_WRAPPER:-}") ;;
+  esac
   # shellcheck disable=SC2086 # 'nextest run' is two words
   env ${settings[@]+"${settings[@]}"} cargo $1 "${profile[@]}" --locked "${selection[@]}" "${@:2}"
 }
