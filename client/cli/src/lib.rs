@@ -11,7 +11,7 @@
 //! - [`location`]: which cluster a command targets.
 //! - [`output`]: tables, JSON, charts, errors and exit codes.
 //! - [`api`]: typed requests to the processes of a cluster, through the client library in `client/rust`.
-//! - [`load`]: load generators, with their statistics and tables.
+//! - [`load`]: trading clients that verify what they read, with their statistics and tables.
 //! - [`context`]: the global flags, which every command gets.
 //! - [`local_cluster`]: starts, stops and kills the processes of a cluster on this machine.
 //! - [`commands`]: one module per command, grouped as in `bazaar --help`.

@@ -1,13 +1,13 @@
 //! Runs a new cluster with TLS and tokens.
 
 use anyhow::{Context, Result, ensure};
-use bazaar_cli::load::generator::Target;
 use bazaar_harness::{
     Cluster, Name,
     cluster::{LISTED_QUANTITY, REPLICAS},
     faults::zones::NearPort,
     wait_until,
 };
+use bazaar_load::Target;
 use bazaar_protocol::api::{Data, StockView};
 use bazaar_runtime::security::{auth::tokens, tls::Connector};
 use futures::future::try_join_all;

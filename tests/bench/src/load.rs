@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use bazaar_cli::load::generator::{Client, Sides, Target, Traffic, Turn, measure, successful};
+use bazaar_load::{Client, Sides, Target, Traffic, Turn, measure, successful};
 use bazaar_protocol::api::Data;
 use bazaar_runtime::security::tls::Connector;
 use bazaar_shop::StockName;

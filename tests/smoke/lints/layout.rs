@@ -10,9 +10,10 @@ use std::{
 use bazaar_harness::project;
 use regex::Regex;
 
-const CRATES: [&str; 8] = [
+const CRATES: [&str; 9] = [
     "catalog",
     "client/cli",
+    "client/load",
     "client/rust",
     "common/protocol",
     "common/runtime",

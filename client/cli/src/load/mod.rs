@@ -5,10 +5,10 @@
 //! - A `Trader` (`trader.rs`) behaves like a customer. In each *turn* it looks up a random stock and perhaps trades it.
 //!   It retries failed requests, parses every response, and checks what it reads. The commands `workload`, `sweep`,
 //!   `failover` and `tour` describe their traders in a [`Plan`], start them as a `Load`, and get a [`LoadReport`].
-//! - The client of [`generator`] verifies nothing, so that it leaves the CPUs to the servers. `bazaar bench` uses
+//! - The client of [`bazaar_load`] verifies nothing, so that it leaves the CPUs to the servers. `bazaar bench` uses
 //!   it.
 //!
-//! Both kinds keep histograms from [`latency`], and [`table`] prints the results. [`record`] saves acknowledged orders in
+//! Both kinds keep histograms, which [`latency`] and [`table`] print. [`record`] saves acknowledged orders in
 //! a file, so that `bazaar check` can look for them later.
 //!
 //! # Trader invariants
@@ -39,7 +39,6 @@
 //!
 //! Read `Trader::take_turn` in `trader.rs`, and then `Load` in this file.
 
-pub mod generator;
 pub mod latency;
 mod outage;
 pub mod record;
@@ -79,8 +78,6 @@ use crate::{
 /// How long [`Load::wait_for_trades`] waits. This is longer than a frontend with default settings holds a trade while
 /// the cluster has no leader.
 const TRADES_TIMEOUT: Duration = Duration::from_secs(30);
-/// Backoff after a failed turn, to avoid flooding a server that rejects requests immediately.
-const FAILURE_PAUSE: Duration = Duration::from_millis(20);
 /// How often [`Load::wait_for_trades`] polls the number of acknowledged trades.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 

@@ -6,6 +6,7 @@ use std::{
     time::Duration,
 };
 
+use bazaar_load::per_second;
 use bazaar_protocol::status::failover::UnixMs;
 use bazaar_shop::IdempotencyKey;
 use serde::{Deserialize, Serialize};
@@ -14,7 +15,7 @@ use stock_bazaar::retry::Attempted;
 use super::{
     latency::ms,
     record::Record,
-    stats::{RequestStats, per_second},
+    stats::RequestStats,
     table::{ResultRow, results_table},
 };
 use crate::{

@@ -1,13 +1,10 @@
 //! Request counts and latencies.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
 use serde::Serialize;
 
 use super::latency::Latencies;
-
-/// The number of errors of each kind. The key describes the kind, for example `status 503 no_leader`.
-pub type Errors = BTreeMap<String, u64>;
 
 /// Counts and latencies of a group of requests, such as all lookups of a workload.
 #[derive(Debug, Default, Serialize)]
@@ -29,10 +26,4 @@ impl RequestStats {
         self.count += 1;
         self.latencies.record(latency);
     }
-}
-
-/// The rate of `count` events in `elapsed_s` seconds. The time is clamped to at least 1 ms so that the result is always
-/// finite.
-pub fn per_second(count: u64, elapsed_s: f64) -> f64 {
-    count as f64 / elapsed_s.max(0.001)
 }

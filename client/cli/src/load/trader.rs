@@ -7,6 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use bazaar_load::FAILURE_PAUSE;
 use bazaar_protocol::{Attempt, ErrorKind, api::TradeBody};
 use bazaar_shop::{IdempotencyKey, Quantity, Side, StockName};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
@@ -15,7 +16,7 @@ use stock_bazaar::{
     retry::{Attempted, retrying},
 };
 
-use super::{FAILURE_PAUSE, LoadState, record::Record, report::Request};
+use super::{LoadState, record::Record, report::Request};
 use crate::output::{
     SILENCE_MAX,
     exit::{Failure, with_hint},

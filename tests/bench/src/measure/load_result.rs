@@ -1,6 +1,6 @@
 //! The result of one load generator run.
 
-use bazaar_cli::load::generator::Measurement;
+use bazaar_load::Measurement;
 use serde::Serialize;
 
 /// The figures of a run in which every operation succeeded.

@@ -9,7 +9,6 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail, ensure};
-use bazaar_cli::load::generator::Target;
 use bazaar_harness::{
     faults::zones::NearPort,
     ports::Ports,
@@ -17,6 +16,7 @@ use bazaar_harness::{
     wait::POLL_INTERVAL,
     wait_until,
 };
+use bazaar_load::Target;
 use bazaar_runtime::security::tls::Connector;
 use tempfile::TempDir;
 

@@ -1,10 +1,11 @@
 //! `bazaar bench`: measures a cluster's throughput and latency.
 //!
-//! The requests come from [`crate::load::generator`], like those behind the figures in our documentation.
+//! The requests come from [`bazaar_load`], like those behind the figures in our documentation.
 
 use std::{cell::Cell, time::Duration};
 
 use anyhow::{Result, ensure};
+use bazaar_load::{Errors, Target, Traffic, Turn};
 use bazaar_protocol::limits::BATCH_TRADES_MAX;
 use bazaar_runtime::process::open_files;
 use bazaar_shop::StockName;
@@ -17,9 +18,7 @@ use crate::{
     api::OUTAGE_TIMEOUT,
     context::Context,
     load::{
-        generator::{Client, Sides, Target, Traffic, measure},
         latency::{LatencySummary, ms},
-        stats::Errors,
         table::{ResultRow, results_table},
     },
     output::{
@@ -134,20 +133,17 @@ async fn warm_up_and_measure(context: &Context, args: &BenchArgs, stocks: Vec<St
     };
     let successes = Cell::new(0_u64);
     let last_error = Cell::new(None);
-    let take_turn = async |client: &mut Client<'_>| {
-        let result = traffic.take_turn(client, &stocks, Sides::Alternating).await;
-        match &result {
-            Ok(_) => successes.update(|count| count + 1),
-            Err(error) => last_error.set(Some(format!("{error:#}"))),
-        }
-        result
+    let on_turn = |turn: &Result<Turn>| match turn {
+        Ok(_) => successes.update(|count| count + 1),
+        Err(error) => last_error.set(Some(format!("{error:#}"))),
     };
+    let run_for = |seconds| traffic.run(&target, args.connections, Duration::from_secs(seconds), &stocks, &on_turn);
     let progress = terminal::live_line(context.printer.format);
     let measuring = async {
         progress.set_message("warming up");
-        measure(&target, args.connections, Duration::from_secs(args.warm_up_s), &take_turn).await;
+        run_for(args.warm_up_s).await;
         progress.set_message(format!("measuring for {} s", args.duration_s));
-        measure(&target, args.connections, Duration::from_secs(args.duration_s), &take_turn).await
+        run_for(args.duration_s).await
     };
     let announce =
         || progress.suspend(|| context.printer.note_wait(&format!("{} to serve requests", context.frontend.url())));

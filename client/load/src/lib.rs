@@ -6,10 +6,15 @@
 //!
 //! A client sends its next request when it has the response to the last one (a closed loop). That measures peak
 //! throughput. If the server stalls, each client records only one slow request.
+//!
+//! This is a crate of its own so that `scripts/cluster` can optimize it, and skip that work for the rest of the CLI.
+//! Start with [`Traffic::run`].
+
+mod latency;
 
 use std::{
     cell::RefCell,
-    collections::HashSet,
+    collections::{BTreeMap, HashSet},
     fmt::Write as _,
     time::{Duration, Instant},
 };
@@ -22,7 +27,7 @@ use bazaar_protocol::{
 use bazaar_runtime::{connection::Connection, security::tls::Connector};
 use bazaar_shop::{Side, StockName};
 use bytes::Bytes;
-use futures::{StreamExt, stream::FuturesUnordered};
+use futures::{StreamExt, future::LocalBoxFuture, stream::FuturesUnordered};
 use http::{
     HeaderMap, Request, Response, StatusCode,
     header::{CONNECTION, CONTENT_TYPE, HOST},
@@ -32,12 +37,10 @@ use reqwest::Url;
 use tokio::time::{sleep, timeout};
 use uuid::Uuid;
 
-use super::{
-    FAILURE_PAUSE,
-    latency::Latencies,
-    stats::{Errors, per_second},
-};
+pub use self::latency::{Latencies, LatencySummary};
 
+/// Backoff after a failed turn, to avoid flooding a server that rejects requests immediately.
+pub const FAILURE_PAUSE: Duration = Duration::from_millis(20);
 /// Well above a frontend's retry deadline.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The response to a batch contains this text once for each accepted trade. Counting it is cheaper than parsing the JSON.
@@ -154,6 +157,23 @@ impl Turn {
 }
 
 impl Traffic {
+    /// Sends this traffic as [`measure`] does, with [`Sides::Alternating`], and reports each turn to `on_turn`.
+    // The code of an `async fn` is compiled with the crate that awaits it. Behind a box, it is compiled with this one.
+    pub fn run<'a>(
+        self,
+        target: &'a Target,
+        clients: u64,
+        duration: Duration,
+        stocks: &'a [StockName],
+        on_turn: &'a dyn Fn(&Result<Turn>),
+    ) -> LocalBoxFuture<'a, Measurement> {
+        Box::pin(measure(target, clients, duration, async move |client: &mut Client<'_>| {
+            let turn = self.take_turn(client, stocks, Sides::Alternating).await;
+            on_turn(&turn);
+            turn
+        }))
+    }
+
     /// Sends one request for some of the `stocks`, of which there must be at least one.
     pub async fn take_turn(self, client: &mut Client<'_>, stocks: &[StockName], sides: Sides) -> Result<Turn> {
         let stock = || stocks.choose(&mut rand::rng()).expect("a load has stocks");
@@ -187,6 +207,9 @@ impl Traffic {
         }
     }
 }
+
+/// The number of errors of each kind. The key describes the kind, for example `status 503 no_leader`.
+pub type Errors = BTreeMap<String, u64>;
 
 /// The results of all clients.
 #[derive(Debug, Default)]
@@ -225,6 +248,12 @@ impl Measurement {
         }
         self.latencies.record(latency);
     }
+}
+
+/// The rate of `count` events in `elapsed_s` seconds. The time is clamped to at least 1 ms so that the result is always
+/// finite.
+pub fn per_second(count: u64, elapsed_s: f64) -> f64 {
+    count as f64 / elapsed_s.max(0.001)
 }
 
 /// Runs `clients` clients for `duration`, then waits for the turns in flight. All clients run on the caller's thread
