@@ -148,7 +148,9 @@ impl<'a> Replay<'a> {
         }
         // The term of a purged entry is never drawn, so an upper bound will do.
         let purged = Some(LogPosition { term: self.term, index });
-        self.set(replica, RecordedLog { last: Some(index), purged, ..RecordedLog::default() }.view());
+        // A snapshot has only committed entries.
+        let log = RecordedLog { last: Some(index), committed: purged, purged, ..RecordedLog::default() };
+        self.set(replica, log.view());
     }
 
     /// Gives each follower the part of a leader's `log` that it had acknowledged.
