@@ -10,6 +10,8 @@ WORKDIR /src
 COPY . .
 # compose.yaml sets this to --quick.
 ARG PACKAGE_FLAGS=
+# For profile-guided optimization. The build also works without it, and then says so.
+RUN [ -n "$PACKAGE_FLAGS" ] || rustup component add llvm-tools || true
 # The caches speed up later builds. They are not part of the image, so the packages are copied out.
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/cache \

@@ -268,6 +268,10 @@ pub fn exit_now(error: &anyhow::Error, code: i32) -> ! {
 /// would crash the process. Such threads remain after [`exit_now`], and after blocking work outlasts [`BLOCKED_MAX`].
 fn end_process(code: i32) -> ! {
     LOGS.flush();
+    // A binary that is instrumented for profile-guided optimization, or for coverage, saves its counts in a normal exit.
+    if std::env::var_os("LLVM_PROFILE_FILE").is_some() {
+        std::process::exit(code)
+    }
     signal_hook::low_level::exit(code)
 }
 
