@@ -7,7 +7,7 @@ import os
 import secrets
 import threading
 import time
-from datetime import timedelta
+from datetime import datetime, timedelta
 from pathlib import Path
 
 from flask import Flask, abort, make_response, redirect, render_template, request
@@ -16,11 +16,20 @@ from werkzeug.serving import make_server
 
 import checkout
 import payments
-from purchases import STOCK, Purchases
+from payments import Payment
 from stock_bazaar import Bazaar, BazaarError, Rejected
+from stock_bazaar.types import Basket
 
+STOCK = "Ticket"
 QUANTITIES = (1, 2)
-CARDS = {"good": "Card that works", "declined": "Card that is declined", "slow": "Card, late webhook"}
+CARDS = {
+    "good": "Card that works",
+    "declined": "Card that is declined",
+    "slow": "Card with a late webhook",
+    "lapsing": "Card whose capture fails",
+}
+
+app = Flask(__name__)
 
 
 def account_of(cookie: str) -> str:
@@ -28,74 +37,119 @@ def account_of(cookie: str) -> str:
     return hashlib.sha256(cookie.encode()).hexdigest()[:32]
 
 
-def create_app(purchases: Purchases) -> Flask:
-    app = Flask(__name__)
+def own_account() -> str:
+    return account_of(request.cookies.get("visitor") or abort(403))
 
-    @app.get("/")
-    def page() -> Response:
-        cookie = request.cookies.get("visitor") or secrets.token_urlsafe()
+
+def bookings_of(account: str) -> list[tuple[Basket, Payment]]:
+    """The purchases of a customer, newest first."""
+    orders = checkout.bazaar.list_orders(account=account, name=STOCK)
+    ids = sorted({order["basket"] for order in orders if "basket" in order}, reverse=True)
+    return [(checkout.bazaar.get_basket(id), payment) for id in ids for payment in payments.captured_for(id)]
+
+
+def receive(payment_id: str) -> list[int]:
+    """Handles a webhook. If this raises, the provider sends it again."""
+    orders = checkout.finish_checkout(payment_id)
+    payment = payments.get(payment_id)
+    # Whoever has refunded the payment, its tickets go back on sale.
+    if payment.status == "refunded":
         try:
-            stock, own = checkout.bazaar.get_stock(STOCK, timeout=3), purchases.of(account_of(cookie))
-        except BazaarError as error:
-            logging.warning("cannot read the stock or the baskets: %s", error)
-            stock, own = None, []
-        # The form has the id of the next attempt, so a double click reserves once.
-        html = render_template(
-            "shop.html",
-            stock=stock,
-            purchases=own,
-            # Also after its page has closed, because the hold lasts a little longer.
-            unpaid=next((one for one in own if one.basket["state"] == "held" and not one.payment.paid), None),
-            attempt=secrets.token_hex(12),
-            seconds_until=lambda deadline: int(deadline - time.time()),
-            dollars=lambda cents: f"${cents // 100}.{cents % 100:02}",
-            shipping=checkout.SHIPPING_CENTS,
-            quantities=QUANTITIES,
-            cards=CARDS,
-        )
-        response = make_response(html, {"Cache-Control": "no-store"})
-        # With Lax, a cross-site link sends the cookie but a cross-site form does not, which prevents CSRF.
-        response.set_cookie("visitor", cookie, max_age=timedelta(days=365), httponly=True, samesite="Lax")
-        return response
-
-    @app.post("/purchases/<string(length=24):attempt>/<action>")
-    def act(attempt: str, action: str) -> Response:
-        account = account_of(request.cookies.get("visitor") or abort(403))
-        if not (attempt.isascii() and attempt.isalnum()):
-            abort(404)
-        quantity, card = request.form.get("quantity", 0, type=int), request.form.get("card", "")
-        if action == "reserve" and quantity in QUANTITIES:
-            purchases.reserve(attempt, account, quantity, request.form.get("replaces", ""))
-            return redirect("/", 303)
-        purchase = next((own for own in purchases.of(account) if own.attempt == attempt), None) or abort(404)
-        if action == "pay" and card in CARDS:
-            # A real provider serves this form itself, and then sends the customer back to the shop. The shop finishes
-            # the purchase at once, because the webhook may arrive only after the hold has expired.
-            payments.pay(purchase.payment.id, card, checkout.HOLD_SECONDS + 1 if card == "slow" else 0)
-            checkout.finish_purchase(payments.get(purchase.payment.id))
-        elif action == "refund":
-            purchases.ask_for_refund(purchase)
-        else:
-            abort(400)
-        return redirect("/", 303)
-
-    @app.errorhandler(BazaarError)
-    def failed(error: BazaarError) -> Response:
-        if isinstance(error, Rejected) and "lines" in error.error:
-            return redirect(f"/?problem={error.error['lines'][0]['kind']}", 303)
-        if isinstance(error, Rejected) or error.kind == "key_reused":
-            return redirect(f"/?problem={error.kind}", 303)
-        # The outcome may be unknown. A reload sends the same attempt again, and so reserves at most once.
-        logging.warning("cannot handle %s: %s", request.path, error)
-        return make_response("We cannot do that right now. Please reload this page in a moment.", 503)
-
-    return app
+            checkout.bazaar.return_basket(payment.basket, key=f"return/{payment.id}")
+        except Rejected as error:
+            if error.kind != "return_limit":  # The box office has taken them back already.
+                raise
+    return orders
 
 
-def keep_working(purchases: Purchases) -> None:
+@app.get("/")
+def page() -> Response:
+    cookie = request.cookies.get("visitor") or secrets.token_urlsafe()
+    account = account_of(cookie)
+    try:
+        stock = checkout.bazaar.get_stock(STOCK, timeout=3)
+        hold_id = checkout.find_hold(account)
+        hold, bookings = checkout.bazaar.get_basket(hold_id) if hold_id else None, bookings_of(account)
+    except BazaarError as error:
+        logging.warning("cannot read the stock or the baskets: %s", error)
+        stock, hold, bookings = None, None, []
+    html = render_template("shop.html", stock=stock, hold=hold, bookings=bookings, quantities=QUANTITIES)
+    response = make_response(html, {"Cache-Control": "no-store"})
+    # With Lax, a cross-site link sends the cookie but a cross-site form does not, which prevents CSRF.
+    response.set_cookie("visitor", cookie, max_age=timedelta(days=365), httponly=True, samesite="Lax")
+    return response
+
+
+@app.post("/cart")
+def submit_cart() -> Response:
+    quantity = request.form.get("quantity", type=int)
+    if quantity not in (0, *QUANTITIES):
+        abort(400)
+    payment_page = checkout.start_checkout(own_account(), {STOCK: quantity} if quantity else {})
+    return redirect(f"/provider/{payment_page}" if payment_page else "/", 303)
+
+
+@app.get("/return/<payment_id>")
+def come_back(payment_id: str) -> Response:
+    """Finishes the purchase at once, because the webhook may arrive only after the hold has expired."""
+    orders = receive(known_payment(payment_id).id)
+    return redirect("/" if orders else "/?problem=not_charged", 303)
+
+
+@app.post("/bookings/<payment_id>/refund")
+def refund(payment_id: str) -> Response:
+    """Refunds first: the provider's webhook then returns the tickets, even if the shop crashes here. This order is safe
+    because nobody can resell a ticket, so its return cannot fail."""
+    if not any(payment.id == payment_id for _, payment in bookings_of(own_account())):
+        abort(404)
+    payments.refund(payment_id)
+    receive(payment_id)
+    return redirect("/", 303)
+
+
+@app.route("/provider/<payment_id>", methods=["GET", "POST"])
+def provider_page(payment_id: str) -> Response | str:
+    """A real provider serves this page itself, and then sends the customer back to the shop."""
+    card = request.form.get("card")
+    if card in CARDS:
+        payments.pay(payment_id, card, checkout.HOLD_SECONDS + 1 if card == "slow" else 0)
+    payment = known_payment(payment_id)
+    if payment.was_authorized:
+        return redirect(f"/return/{payment.id}", 303)
+    return render_template("provider.html", payment=payment, cards=CARDS)
+
+
+def known_payment(payment_id: str) -> Payment:
+    try:
+        return payments.get(payment_id)
+    except LookupError:
+        abort(404)
+
+
+@app.template_filter()
+def dollars(cents: int) -> str:
+    return f"${cents // 100}.{cents % 100:02}"
+
+
+@app.template_filter()
+def seconds_left(deadline: str) -> int:
+    return max(0, int(datetime.fromisoformat(deadline).timestamp() - time.time()))
+
+
+@app.errorhandler(BazaarError)
+def failed(error: BazaarError) -> Response:
+    if isinstance(error, Rejected) and error.error["code"] == 409:
+        kind = error.error["lines"][0]["kind"] if "lines" in error.error else error.kind
+        return redirect(f"/?problem={kind}", 303)
+    # The outcome may be unknown, but every request of this shop is safe to send again.
+    logging.warning("cannot handle %s: %s", request.path, error)
+    return make_response("We cannot do that right now. Please reload this page in a moment.", 503)
+
+
+def keep_working() -> None:
     while True:
         try:
-            purchases.work()
+            payments.send_webhooks(receive)
         except Exception:
             logging.exception("worker failed; retrying")
         time.sleep(1)
@@ -107,7 +161,7 @@ def main() -> None:
     parser.add_argument("--url", nargs="+", default=[f"{scheme}://127.0.0.1:8080"], help="the frontends")
     parser.add_argument("--port", type=int, default=8000)
     parser.add_argument("--hold-seconds", type=int, default=30)
-    parser.add_argument("--data", type=Path, default=Path("data/tickets"), help="the directory for the databases")
+    parser.add_argument("--data", type=Path, default=Path("data/tickets"), help="the fake provider's directory")
     parser.add_argument("--only", choices=["web", "worker"], help="run only this part of the shop")
     args = parser.parse_args()
     if not 1 <= args.hold_seconds <= 604_800:
@@ -117,12 +171,12 @@ def main() -> None:
     checkout.bazaar = Bazaar(*args.url, token=token, ca=ca, retry_seconds=5)
     checkout.HOLD_SECONDS = args.hold_seconds
     payments.file = args.data / "payments.sqlite"
-    purchases = Purchases(args.data / "shop.sqlite")
+    payments.create_database()
     if args.only == "worker":
-        return keep_working(purchases)
+        return keep_working()
     if args.only != "web":
-        threading.Thread(target=keep_working, args=[purchases], daemon=True).start()
-    server = make_server("127.0.0.1", args.port, create_app(purchases), threaded=True)
+        threading.Thread(target=keep_working, daemon=True).start()
+    server = make_server("127.0.0.1", args.port, app, threaded=True)
     print(f"open http://127.0.0.1:{server.port}/", flush=True)
     server.serve_forever()
 

@@ -24,11 +24,11 @@ NEW_KEY: Any = Default.NEW_KEY
 ANY_ACCOUNT: Any = Default.ANY_ACCOUNT
 ANY_VERSION: Any = Default.ANY_VERSION
 
-MONEY_FIELDS = ("price", "limit_price", "total")
+MONEY_FIELDS = ("price", "limit_price")
 
 
 def encode(value: object, field: str = "") -> str:
-    """The json module cannot write a Decimal, and a float would round large totals."""
+    """Writes JSON. The json module cannot write a Decimal."""
     # Money is a string after an application stores it as JSON.
     if field in MONEY_FIELDS and isinstance(value, str):
         if not re.fullmatch(r"-?[0-9]+(\.[0-9]+)?", value):

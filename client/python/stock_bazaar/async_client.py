@@ -217,10 +217,16 @@ class AsyncBazaar:
         )
 
     async def confirm_basket(
-        self, id: int, body: types.ConfirmBody = {}, *, key: str, timeout: float | None = None
+        self,
+        id: int,
+        body: types.ConfirmBody = {},
+        *,
+        key: str,
+        cluster_id: str | None = None,
+        timeout: float | None = None,
     ) -> types.Basket:
-        """Pass the `total` that the hold had when the payment began. Do not use the key that made the basket."""
-        return cast(types.Basket, await self._post(f"/baskets/{id:d}/confirm", body, key, timeout))
+        """Pass the `version` that the hold had when the payment began, and one key per payment. At most one succeeds."""
+        return cast(types.Basket, await self._post(f"/baskets/{id:d}/confirm", body, key, timeout, cluster_id))
 
     async def cancel_basket(self, id: int, *, key: str = NEW_KEY, timeout: float | None = None) -> types.Basket:
         """Safe to retry without a key, because a hold ends only once."""

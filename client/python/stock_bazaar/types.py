@@ -13,6 +13,14 @@ AccountId: TypeAlias = str
 BasketState: TypeAlias = Literal["held", "confirmed", "cancelled", "expired"] | str
 
 
+class ConfirmBody(TypedDict, closed=True):
+    """
+    The confirmation of a hold.
+    """
+
+    version: NotRequired[int]
+
+
 ErrorKind: TypeAlias = (
     Literal[
         "invalid_request",
@@ -331,14 +339,6 @@ class BasketReturnBody(TypedDict, closed=True):
     restock: NotRequired[bool]
 
 
-class ConfirmBody(TypedDict, closed=True):
-    """
-    The confirmation of a hold.
-    """
-
-    total: NotRequired[Total]
-
-
 class InventoryStock(TypedDict):
     """
     A stock that may have been removed.
@@ -567,6 +567,7 @@ class Basket(TypedDict):
     state: BasketState
     time: Time
     total: Total
+    version: int
 
 
 class BasketBody(TypedDict, closed=True):

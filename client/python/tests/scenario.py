@@ -35,8 +35,11 @@ bazaar.change_stock({"action": "list", "name": "A/B +", "price": Decimal("999999
 hold = bazaar.create_basket({"lines": [buy("A/B +", 10**9 - 1)], "hold_seconds": 600, "account": "a/b"}, key="cart")
 assert hold["total"] == Decimal("999999998990000000.01")
 assert bazaar.get_stock("A/B +")["quantity"] == 1
-assert failure(Rejected, lambda: bazaar.confirm_basket(hold["id"], {"total": Decimal(1)})).kind == "basket_changed"
-assert bazaar.confirm_basket(hold["id"], {"total": hold["total"]}) == bazaar.confirm_basket(hold["id"])
+assert failure(Rejected, lambda: bazaar.confirm_basket(hold["id"], {"version": 2})).kind == "basket_changed"
+paid = {"version": hold["version"]}
+assert failure(BazaarError, lambda: bazaar.confirm_basket(hold["id"], paid, cluster_id="other")).kind == "wrong_cluster"
+assert bazaar.confirm_basket(hold["id"], paid) == bazaar.confirm_basket(hold["id"])
+assert failure(Rejected, lambda: bazaar.confirm_basket(hold["id"], paid)).kind == "basket_confirmed"
 assert [position["quantity"] for position in bazaar.list_positions("a/b")] == [10**9 - 1]
 assert bazaar.return_basket(hold["id"])["total"] == Decimal("-999999998990000000.01")
 

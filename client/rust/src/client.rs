@@ -174,8 +174,8 @@ impl Bazaar {
     }
 
     /// Returns a clone pinned to the cluster that issued an order number or a version, as in [`Reply::cluster_id`]. If
-    /// another cluster responds, for example after a restore, order reads and returns fail, because the same number may
-    /// identify a different order there.
+    /// another cluster responds, for example after a restore, order reads, returns and confirmations with a version
+    /// fail, because the same number may mean something else there.
     #[must_use]
     pub fn of_cluster(&self, cluster_id: Option<&str>) -> Self {
         Self { cluster: cluster_id.map(Into::into), ..self.clone() }

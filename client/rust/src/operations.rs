@@ -158,8 +158,9 @@ impl Bazaar {
     /// let hold = bazaar.create_basket(&"cart-17".parse()?, &body).await?;
     /// assert_eq!(bazaar.get_stock(name).await?.held, 2);
     ///
-    /// let paid = ConfirmBody::new(hold.total);
-    /// let basket = bazaar.confirm_basket(&"cart-17/confirm".parse()?, hold.id, &paid).await?;
+    /// let paid = ConfirmBody::new(hold.version);
+    /// let same_cluster = bazaar.of_cluster(hold.cluster_id.as_deref());
+    /// let basket = same_cluster.confirm_basket(&"confirm/payment-4".parse()?, hold.id, &paid).await?;
     /// assert_eq!(basket.state, BasketState::Confirmed);
     /// # Ok(()) }
     /// ```
@@ -182,8 +183,9 @@ impl Bazaar {
         })
     }
 
-    /// Buys what a hold has reserved. Pass the total of the goods that the customer has paid for, and a different key
-    /// from the one that created the basket.
+    /// Buys what a hold has reserved. Pass the version that the hold had when the payment began, and one key per
+    /// payment: at most one of them succeeds. Call it on a client [`of_cluster`](Self::of_cluster), because a restored
+    /// cluster reuses versions.
     pub async fn confirm_basket(
         &self,
         key: &IdempotencyKey,

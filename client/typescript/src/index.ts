@@ -189,14 +189,14 @@ export class Bazaar {
     return this.#items("/baskets", options, "account", "madeBy");
   }
 
-  /** Pass the `total` that the hold had when the payment began. Do not use the key that made the basket. */
+  /** Pass the `version` that the hold had when the payment began, and one key per payment. At most one succeeds. */
   async confirmBasket(
     id: number,
     body: types.ConfirmBody = {},
-    options?: Options<"key">,
+    options?: Options<"key" | "clusterId">,
     ...surplus: never[]
   ): Promise<types.Basket> {
-    return this.#post(`/baskets/${digits(id)}/confirm`, body, options, surplus);
+    return this.#post(`/baskets/${digits(id)}/confirm`, body, options, surplus, "clusterId");
   }
 
   /** Safe to retry without a key, because a hold ends only once. */

@@ -59,6 +59,11 @@ export interface components {
             time: components["schemas"]["Time"];
             /** @description Buys minus sells. */
             total: components["schemas"]["Total"];
+            /**
+             * Format: int64
+             * @description Starts at 1, and grows when the lines or prices of a hold change. A new deadline keeps it.
+             */
+            version: number;
         };
         /** @description Trades that execute atomically: all or none. */
         BasketBody: {
@@ -105,10 +110,11 @@ export interface components {
         /** @description The confirmation of a hold. */
         ConfirmBody: {
             /**
-             * @description The total of the goods that the customer has paid for, without shipping or coupons. If the basket's total
-             *     differs, the error is `basket_changed`, and the hold stays open.
+             * Format: uint64
+             * @description The version that the hold had when the payment began. The hold must be open and still have it, so at most one
+             *     key succeeds. Otherwise the error is `basket_changed`, or says how the hold has ended.
              */
-            total?: components["schemas"]["Total"];
+            version?: number;
         };
         /** @description The machine-readable error kind. */
         ErrorKind: ("invalid_request" | "unauthenticated" | "forbidden" | "not_found" | "method_not_allowed" | "payload_too_large" | "header_too_large" | "unsupported_media_type" | "request_timeout" | "stock_not_found" | "order_not_found" | "key_not_found" | "insufficient_quantity" | "quantity_limit" | "already_listed" | "too_many_stocks" | "price_limit" | "stock_changed" | "upgrading" | "key_reused" | "not_leader" | "no_leader" | "no_quorum" | "membership_conflict" | "membership_busy" | "transfer_failed" | "overloaded" | "catalog_unavailable" | "outcome_unknown" | "wrong_cluster" | "internal" | "basket_not_found" | "basket_rejected" | "hold_expired" | "basket_cancelled" | "basket_confirmed" | "basket_changed" | "return_limit" | "account_required" | "account_limit" | "insufficient_position" | "selling_disabled" | "stock_held" | "too_many_holds" | "no_space" | "stock_closed") | (string & {});

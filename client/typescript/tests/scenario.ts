@@ -32,8 +32,11 @@ await bazaar.changeStock({ action: "list", name: "A/B +", price: "999999999.99",
 const hold = await bazaar.createBasket({ lines: [buy("A/B +", 1e9 - 1)], hold_seconds: 600, account: "a/b" }, { key: "cart" });
 assert.equal(hold.total, "999999998990000000.01");
 assert.equal((await bazaar.getStock("A/B +")).quantity, 1);
-assert.equal((await failure(Rejected, bazaar.confirmBasket(hold.id, { total: "1" }))).kind, "basket_changed");
-assert.deepEqual(await bazaar.confirmBasket(hold.id, { total: hold.total }), await bazaar.confirmBasket(hold.id));
+assert.equal((await failure(Rejected, bazaar.confirmBasket(hold.id, { version: 2 }))).kind, "basket_changed");
+const paid = { version: hold.version };
+assert.equal((await failure(BazaarError, bazaar.confirmBasket(hold.id, paid, { clusterId: "other" }))).kind, "wrong_cluster");
+assert.deepEqual(await bazaar.confirmBasket(hold.id, paid), await bazaar.confirmBasket(hold.id));
+assert.equal((await failure(Rejected, bazaar.confirmBasket(hold.id, paid))).kind, "basket_confirmed");
 assert.deepEqual((await all(bazaar.listPositions("a/b"))).map((position) => position.quantity), [1e9 - 1]);
 assert.equal((await bazaar.returnBasket(hold.id)).total, "-999999998990000000.01");
 

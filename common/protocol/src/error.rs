@@ -349,7 +349,7 @@ impl From<Rejection> for ErrorKind {
             Rejection::BasketChanged => Self::BasketChanged,
             Rejection::OrderNotFound => Self::OrderNotFound,
             Rejection::ReturnLimit { .. } | Rejection::NotABuy => Self::ReturnLimit,
-            Rejection::OtherToken => Self::Forbidden,
+            Rejection::OtherToken | Rejection::VersionOfOtherToken => Self::Forbidden,
             Rejection::StockClosed => Self::StockClosed,
             Rejection::TooManyLines => Self::InvalidRequest,
         }

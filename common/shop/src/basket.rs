@@ -15,6 +15,9 @@ pub struct Basket {
     /// The key of the request that created it. Its scope identifies the token that owns the basket.
     pub key: IdempotencyKey,
     pub state: BasketState,
+    /// 1 when created, plus one for each change that gave the hold other lines or prices. So the id and the version
+    /// identify what a customer pays for (ADR 0032).
+    pub version: u64,
     pub lines: Vec<PricedLine>,
     pub account: Option<AccountId>,
     pub reference: Option<Reference>,
@@ -46,6 +49,13 @@ pub struct PricedLine {
     pub price: Cents,
     /// Whether a manager set `price`. If the hold is changed, such a price does not carry over to the new lines.
     pub has_own_price: bool,
+}
+
+impl PricedLine {
+    /// Whether a customer gets the same goods for the same price, regardless of who set that price.
+    pub fn is_same_offer(&self, other: &Self) -> bool {
+        Self { has_own_price: other.has_own_price, ..*self } == *other
+    }
 }
 
 impl Basket {

@@ -163,7 +163,7 @@ pub enum Rejection {
     HoldExpired,
     #[error("the basket was cancelled, and nothing was bought; create a new basket")]
     BasketCancelled,
-    #[error("the basket is confirmed; return its orders instead")]
+    #[error("the basket is already confirmed by another request, so this one changed nothing")]
     BasketConfirmed,
     #[error("order not found")]
     OrderNotFound,
@@ -177,8 +177,10 @@ pub enum Rejection {
     StockClosed,
     #[error("with kept and added units at different prices, the hold would have more than {BASKET_LINES_MAX} lines")]
     TooManyLines,
-    #[error("the basket's total does not match the one you specified; fetch the basket again")]
+    #[error("the hold has a different version, so nothing was bought; void any payment for this one")]
     BasketChanged,
+    #[error("only the token that created this hold can confirm it with a version; an admin can confirm it without one")]
+    VersionOfOtherToken,
 }
 
 /// The ways in which units move between a stock, its holds and an account. The *shelf* is the stock's `on_hand`.

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     limits::{BASKET_LINES_MAX, BASKET_LINES_USUAL, HOLD_SECONDS_MAX},
-    values::{AccountId, Cents, IdempotencyKey, InvalidValue, Quantity, Reference, Side, StockName, Timestamp, Total},
+    values::{AccountId, Cents, IdempotencyKey, InvalidValue, Quantity, Reference, Side, StockName, Timestamp},
     version::{self, ClusterVersion},
 };
 
@@ -267,9 +267,10 @@ impl BasketRequest {
 /// What a [`BasketRequest`] does with its basket.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BasketAction {
-    /// Turns a hold into orders. If `total` is given, the basket must have exactly that total.
+    /// Turns a hold into orders. With a `version`, this is a compare-and-set: the hold must be open and have that
+    /// version, so at most one key ever succeeds.
     Confirm {
-        total: Option<Total>,
+        version: Option<u64>,
     },
     Cancel,
     /// Replaces a hold's lines, its deadline (relative to now), or both.

@@ -16,8 +16,8 @@ use bazaar_protocol::{
 };
 use bazaar_runtime::{
     ApiFailure, Query,
-    http::{fair::Share, json_line},
-    openapi::{KeyHeader, SUBMIT_ERRORS},
+    http::{extract::named_cluster, fair::Share, json_line},
+    openapi::{ClusterHeader, KeyHeader, SUBMIT_ERRORS},
     security::auth::{Sender, tokens::Permission},
 };
 use bazaar_shop::{
@@ -34,7 +34,7 @@ use utoipa::{IntoParams, ToSchema};
 use super::{
     App, LEADER_ERRORS, Timer, large_json,
     orders::{BASKET_BYTES_MAX, LINE_BYTES, ORDER_BYTES, Reader, page_limit, parse_number},
-    path_text,
+    path_text, versions,
     writes::{self, IfMatch, WriteHead, announced_bytes, check_prices, read_large, read_optional, unreadable},
 };
 
@@ -87,24 +87,26 @@ struct EmptyBody {}
 
 /// Confirm a hold
 ///
-/// Turns the lines into orders at the reserved prices. Confirming again, with any key, returns the same orders. If a
-/// count has left too few units, the hold stays open, and the error is `basket_rejected`.
+/// Turns the lines into orders at the reserved prices. With a `version`, at most one key succeeds. Without one,
+/// confirming again with any key returns the same orders. If a count has left too few units, the hold stays open, and
+/// the error is `basket_rejected`.
 #[utoipa::path(
     post, path = "/baskets/{id}/confirm", operation_id = "confirm_basket", tag = "baskets",
-    params(KeyHeader, ("id" = u64, Path, minimum = 1, description = "The id of the basket.")),
+    params(ClusterHeader, KeyHeader, ("id" = u64, Path, minimum = 1, description = "The id of the basket.")),
     request_body = Option<ConfirmBody>,
     responses((
         status = 200, description = "The basket is confirmed.", body = Data<BasketView>,
         headers(("Idempotency-Key"), ("Idempotency-Replayed"), ("X-Cluster-Id")),
     )),
     extensions(("x-errors" = json!([
-        SUBMIT_ERRORS, SETTLE_ERRORS, ErrorKind::BasketCancelled, ErrorKind::BasketChanged, ErrorKind::BasketRejected,
+        SUBMIT_ERRORS, SETTLE_ERRORS, ErrorKind::BasketCancelled, ErrorKind::BasketChanged, ErrorKind::BasketConfirmed,
+        ErrorKind::BasketRejected, ErrorKind::WrongCluster,
     ]))),
 )]
 pub(super) async fn confirm(State(app): State<Arc<App>>, path: IdPath, request: Request) -> Response {
     act(&app, path, request, async |request| {
-        let ConfirmBody { total } = read_optional::<_, TRADE_BODY_BYTES_MAX>(request).await?;
-        Ok(BasketAction::Confirm { total })
+        let ConfirmBody { version } = read_optional::<_, TRADE_BODY_BYTES_MAX>(request).await?;
+        Ok(BasketAction::Confirm { version })
     })
     .await
 }
@@ -133,7 +135,7 @@ pub(super) async fn cancel(State(app): State<Arc<App>>, path: IdPath, request: R
 /// Change a hold
 ///
 /// Gives it other lines, a new deadline, or both, in one step. The units that it keeps are never free in between. If a
-/// line is rejected, the hold stays as it was.
+/// line is rejected, or the result could not be confirmed, the hold stays as it was.
 #[utoipa::path(
     post, path = "/baskets/{id}/change", operation_id = "change_basket", tag = "baskets",
     params(KeyHeader, ("id" = u64, Path, minimum = 1, description = "The id of the basket.")),
@@ -193,10 +195,15 @@ async fn act<F: Future<Output = Result<BasketAction, ApiFailure>>>(
         // basket first would make payments wait behind all readers, so we reserve for the usual size. If the basket is
         // larger, the leader changes nothing and replies with its size, and we try again with more memory.
         let mut memory = reserve(BASKET_LINES_USUAL).await?;
+        let named = named_cluster(request.headers());
         let action = read(request).await?;
         action.validate()?;
         if let BasketAction::Change { lines: Some(lines), .. } = &action {
             check_prices(&head.sender, lines.iter().map(|line| line.price))?;
+        }
+        if let BasketAction::Confirm { version: Some(_) } = action {
+            let foreign = "the basket's version belongs to another cluster; this one was restored or replaced since";
+            versions::check_cluster(&app.gateway, &head.scoped_key(), named?, foreign).await?;
         }
         let mut request = BasketRequest { key: head.scoped_key(), id, action, actor: head.actor(), lines: None };
         for _ in 0..ATTEMPTS_MAX {

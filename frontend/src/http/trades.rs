@@ -178,7 +178,8 @@ pub(super) async fn return_order(
         let ReturnBody { quantity, restock } = read_optional::<_, TRADE_BODY_BYTES_MAX>(request).await?;
         let request =
             Return { key: head.scoped_key(), number, quantity, restock: restock.unwrap_or(true), actor: head.actor() };
-        versions::check_return(&app.gateway, &request, named).await?;
+        let foreign = "the order number belongs to another cluster; find the order in this one by its key";
+        versions::check_cluster(&app.gateway, &request.key, named, foreign).await?;
         let decision = writes::decide(&app, Operation::Return(request)).await?;
         let order = match trade_result(&decision) {
             Ok(receipt) => read_order(&app, &head, receipt.transaction_number).await,

@@ -1,4 +1,4 @@
-//! Keeps a stock version or an order number of one cluster from matching in another (ADR 0016).
+//! Keeps a version or an order number of one cluster from matching in another (ADR 0016).
 //!
 //! A cluster restored from a backup reuses the numbers issued after that backup. A client may still hold version 12
 //! from the old cluster, while version 12 in the new one has another price. Such a trade must be rejected, unless it is
@@ -15,7 +15,7 @@ use bazaar_protocol::{
     },
     query::OutcomeByKey,
 };
-use bazaar_shop::{Trade, operation::Return, order::Decision};
+use bazaar_shop::{IdempotencyKey, Trade, order::Decision};
 use futures::future::try_join_all;
 
 use crate::gateway::Gateway;
@@ -70,15 +70,19 @@ async fn void_version(gateway: &Gateway, trade: &mut Trade) -> Result<(), ApiErr
     Ok(())
 }
 
-/// Fails if a return refers to an order number of another cluster. `named` is the cluster that the client specified;
-/// `None` means the current one.
-pub(super) async fn check_return(gateway: &Gateway, request: &Return, named: Option<Arc<str>>) -> Result<(), ApiError> {
+/// Fails with `message` if the request with this `key` refers to an order number or a basket version of another
+/// cluster. `named` is the cluster that the client specified; `None` means the current one.
+pub(super) async fn check_cluster(
+    gateway: &Gateway,
+    key: &IdempotencyKey,
+    named: Option<Arc<str>>,
+    message: &str,
+) -> Result<(), ApiError> {
     // If the backup contains the key, the request proceeds: the leader only replays the first result.
     if let Some(named) = named
         && named != gateway.find_cluster().await?
-        && gateway.query(OutcomeByKey(request.key.clone())).await?.is_none()
+        && gateway.query(OutcomeByKey(key.clone())).await?.is_none()
     {
-        let message = "the order number belongs to another cluster; find the order in this one by its key";
         return Err(ApiError::new(ErrorKind::WrongCluster, message));
     }
     Ok(())

@@ -27,7 +27,7 @@ use super::{
 /// The directory kind recorded in the `BAZAAR` marker file. It keeps a replica from opening another server's data.
 pub const DATA_KIND: &str = "order-replica";
 /// The data directory format version (layout and records). The marker file and every backup record it.
-pub const DATA_FORMAT: u32 = 10;
+pub const DATA_FORMAT: u32 = 11;
 
 /// The file that says which replica of which cluster owns the data directory.
 pub(crate) const IDENTITY_FILE: &str = "identity.json";

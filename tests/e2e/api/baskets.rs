@@ -95,7 +95,7 @@ async fn a_hold_ends_once_and_every_retry_shows_it_as_it_is_now() -> Result<()> 
     })
     .await?;
     for (path, kind, reason) in [
-        ("1/cancel", ErrorKind::BasketConfirmed, "is confirmed"),
+        ("1/cancel", ErrorKind::BasketConfirmed, "is already confirmed"),
         ("2/confirm", ErrorKind::BasketCancelled, "was cancelled"),
         ("3/confirm", ErrorKind::HoldExpired, "has expired"),
     ] {

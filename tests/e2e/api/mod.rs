@@ -11,3 +11,4 @@ mod shop_day;
 mod stock_keeping;
 mod stocks;
 pub(crate) mod stream;
+mod tickets;

@@ -1,4 +1,4 @@
-//! The Python and TypeScript client libraries, installed as users install them, and the example shop.
+//! The Python and TypeScript client libraries, installed as users install them.
 
 use std::{fs, time::Duration};
 
@@ -9,8 +9,6 @@ use bazaar_harness::{
     process::{Process, program},
     project, wait_until,
 };
-
-use crate::browser::Browser;
 
 /// Each process stays down for this many trades.
 const TRADES: usize = 60;
@@ -120,69 +118,6 @@ async fn the_types_of_the_packages_match_the_description() -> Result<()> {
     let cluster = Cluster::start().await?;
     let check = format!("\"$project/scripts/build/client-types\" --check {}", cluster.url());
     wait_installed(shell(&cluster, "types", &check)?).await
-}
-
-/// A cluster with tickets. Its directory contains everything the example needs.
-async fn prepare_shop(tickets: &str) -> Result<Cluster> {
-    let cluster = Cluster::start().await?;
-    cluster.run_bazaar("add", &["stocks", "add", "Ticket", "--price", "49", "--quantity", tickets]).await?;
-    let install = r#"python3 -m venv venv
-        venv/bin/pip install --quiet "$project/client/python" --requirement "$project/examples/tickets/requirements.txt""#;
-    wait_installed(shell(&cluster, "install", install)?).await?;
-    Ok(cluster)
-}
-
-#[tokio::test]
-#[cfg_attr(not(feature = "python"), ignore = "needs Python")]
-async fn the_money_of_the_example_shop_equals_its_tickets_wherever_it_is_killed() -> Result<()> {
-    let mut cluster = prepare_shop("100000").await?;
-    let types = r#"venv/bin/pip install --quiet mypy; venv/bin/mypy --strict "$project"/examples/tickets/*.py"#;
-    wait_installed(shell(&cluster, "types", types)?).await?;
-    let start = r#"PYTHONPATH=$project/examples/tickets exec venv/bin/python "$project/tests/e2e/api/tickets.py""#;
-    let mut buyers =
-        shell(&cluster, "buyers", &format!("{start} {} {}", cluster.url(), cluster.url_of(Name::Catalog)))?;
-    // The script prints a dot for every twentieth kill of the shop or its worker.
-    let mut leaders_killed = 0;
-    while buyers.try_wait()?.is_none() {
-        if buyers.output().lines().filter(|line| *line == ".").count() > leaders_killed {
-            let leader = Name::Replica(cluster.leader().await?);
-            cluster.kill(leader);
-            cluster.restart(leader).await?;
-            leaders_killed += 1;
-        }
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-    println!("{}{leaders_killed} leaders killed", wait_success(buyers).await?.replace(".\n", ""));
-    cluster.check(None).await.map(drop)
-}
-
-#[tokio::test]
-#[cfg_attr(not(all(feature = "browser", feature = "python")), ignore = "needs a browser and Python")]
-async fn the_example_shop_keeps_the_tickets_of_a_buyer_who_comes_back_from_another_site() -> Result<()> {
-    let cluster = prepare_shop("3").await?;
-    let page = Browser::open(cluster.directory()).await?;
-    let start = r#"exec venv/bin/python "$project/examples/tickets/shop.py" --port 0 --hold-seconds 600 --url"#;
-    let shop = shell(&cluster, "shop", &format!("{start} {}", cluster.url()))?;
-    let address = || async { Some(shop.output().split_once("open ")?.1.split_once('\n')?.0.to_owned()) };
-    let url = wait_until("the shop prints its address", address).await.with_context(|| shop.output())?;
-    let press = async |action: &str, result: &str| {
-        page.click(&format!("[data-action={action}]")).await?;
-        page.wait_for_text("#purchases", result).await
-    };
-    page.go(&url).await?;
-    press("reserve", "reserved for").await?;
-    press("pay", "$51.50 paid").await?;
-
-    page.go(&format!("data:text/html,<a href='{url}'>back</a>")).await?;
-    page.click("a").await?;
-    page.wait_for_text("#purchases", "$51.50 paid").await?;
-    press("reserve", "reserved for").await?;
-    if let Some(directory) = std::env::var_os("BAZAAR_SCREENSHOTS") {
-        page.screenshot(780, &std::path::Path::new(&directory).join("tickets.png")).await?;
-    }
-    press("refund", "your money back").await?;
-    ensure!(cluster.stock("Ticket").await?["on_hand"] == 3);
-    Ok(())
 }
 
 /// Waits for commands that download packages. pip and npm have their own timeouts and retries, which take minutes when a

@@ -182,8 +182,8 @@ async fn each_operation_of_the_rust_client_works_and_has_typed_errors() -> Resul
     let change = |lines| BasketChangeBody { lines: Some(lines), hold_seconds: None };
     let error = rejection(bazaar.change_basket(&new_key(), kept.id, &change(lines(11)?)).await)?;
     ensure!(error.lines.len() == 1 && error.lines[0].kind == ErrorKind::InsufficientQuantity, "{error:?}");
-    let total = Some(bazaar.change_basket(&new_key(), kept.id, &change(lines(3)?)).await?.total);
-    bazaar.confirm_basket(&new_key(), kept.id, &ConfirmBody { total }).await?;
+    let changed = bazaar.change_basket(&new_key(), kept.id, &change(lines(3)?)).await?;
+    bazaar.confirm_basket(&new_key(), kept.id, &ConfirmBody::new(changed.version)).await?;
     ensure!(bazaar.get_basket(kept.id).await?.state == BasketState::Confirmed);
     ensure!(bazaar.list_positions(&account, None).all().await? == [Position { name, quantity: 3, held: 0 }]);
     ensure!(bazaar.return_basket(&new_key(), kept.id, &BasketReturnBody::default()).await?.total == Total(-750));

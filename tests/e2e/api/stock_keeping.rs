@@ -5,6 +5,7 @@ use std::fs;
 use anyhow::{Result, ensure};
 use bazaar_harness::{Cluster, Name, cluster::wait_success, refusal::expect_error, tokens::tokens_file, wait_until};
 use bazaar_protocol::ErrorKind;
+use futures::future::try_join_all;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -135,6 +136,26 @@ async fn a_changed_hold_keeps_its_units_and_their_price() -> Result<()> {
     ] {
         expect_error(change(nothing), ErrorKind::InvalidRequest, reason).await?;
     }
+    Ok(())
+}
+
+#[tokio::test]
+async fn of_all_payments_for_a_hold_only_one_confirms_it() -> Result<()> {
+    let cluster = &shop().await?;
+    assert_eq!(hold(cluster, 4, 300).await?["version"], 1);
+    let changed = post(cluster, "/baskets/1/change").json(&json!({"lines": [buy("lamp", 3)]}));
+    assert_eq!(data(changed).await?["version"], 2);
+    let confirm = |key: &str, version| keyed(cluster, "/baskets/1/confirm", key).json(&json!({"version": version}));
+    expect_error(confirm("old", json!(1)), ErrorKind::BasketChanged, "different version").await?;
+    expect_error(confirm("null", Value::Null), ErrorKind::InvalidRequest, "null is not allowed").await?;
+    let foreign = confirm("foreign", json!(2)).header("x-cluster-id", "another");
+    expect_error(foreign, ErrorKind::WrongCluster, "version belongs to another cluster").await?;
+
+    let race = || try_join_all((0..20).map(|payment| confirm(&format!("payment-{payment}"), json!(2)).send()));
+    let statuses: Vec<u16> = race().await?.iter().map(|response| response.status().as_u16()).collect();
+    assert_eq!([200, 409].map(|wanted| statuses.iter().filter(|status| **status == wanted).count()), [1, 19]);
+    ensure!(race().await?.iter().map(|response| response.status().as_u16()).eq(statuses), "a retry has another result");
+    assert_eq!(cluster.all_orders().await?.len(), 1);
     Ok(())
 }
 

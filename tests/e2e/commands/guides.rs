@@ -40,11 +40,12 @@ fn the_shop_guide_prints_what_it_shows() -> Result<()> {
     program("jq").context("jq not found (Debian: jq)")?;
     let text = fs::read_to_string(project().join("docs/guides/shop.md"))?;
     let commands: String = sections(&text)?.into_iter().map(|(_, commands)| commands).collect();
-    // The guide shows a rejection, so curl must accept any status. The text blocks are the expected responses.
+    // The guide shows a rejection, so curl must accept any status. The text blocks are the expected responses,
+    // except for one diagram.
     let output = Checkout::new()?.run(&format!("rm .curlrc\n{commands}"))?;
     let mut printed = output.lines();
     let blocks = text.split("```text\n").skip(1).filter_map(|rest| rest.split("```").next());
-    let responses: Vec<&str> = blocks.flat_map(str::lines).collect();
+    let responses: Vec<&str> = blocks.filter(|block| !block.contains('│')).flat_map(str::lines).collect();
     ensure!(!responses.is_empty(), "the guide shows no response");
     for shown in responses {
         ensure!(printed.any(|line| line == shown), "{shown} is missing in:\n{output}");

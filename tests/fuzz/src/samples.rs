@@ -81,7 +81,7 @@ fn shop_operations() -> Vec<Operation> {
         Operation::OnBasket(BasketRequest {
             key: key("confirm"),
             id: 1,
-            action: BasketAction::Confirm { total: Some(bazaar_shop::values::Total(1)) },
+            action: BasketAction::Confirm { version: Some(1) },
             actor,
             lines: None,
         }),

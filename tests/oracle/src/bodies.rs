@@ -71,6 +71,7 @@ pub(crate) fn basket(basket: &Basket) -> Value {
     without_nulls(json!({
         "id": basket.id,
         "state": basket.state,
+        "version": basket.version,
         "lines": lines,
         "total": money(sum_of(Side::Buy) - sum_of(Side::Sell)),
         "orders": Vec::from_iter(orders),
@@ -137,7 +138,7 @@ pub(crate) fn request(operation: &Operation) -> (String, Value) {
         Operation::Return(request) => (format!("/orders/{}/returns", request.number), json!(request)),
         Operation::OnBasket(request) => {
             let (action, body) = match &request.action {
-                BasketAction::Confirm { total } => ("confirm", json!({ "total": total })),
+                BasketAction::Confirm { version } => ("confirm", json!({ "version": version })),
                 BasketAction::Cancel => ("cancel", json!({})),
                 BasketAction::Change { lines, hold_seconds } => {
                     ("change", json!({ "lines": lines, "hold_seconds": hold_seconds }))

@@ -177,9 +177,11 @@ fn explain(replay: &Replay, exchange: &Exchange, is_retried: bool, floor: u64) -
         };
     }
     // A hold that already ended this way needs no entry, and gets none while disks are full. Such a response is a read.
+    // A confirmation with a version never is: it succeeds only if its own entry has ended the hold.
     if let ["", "baskets", id, action @ ("confirm" | "cancel")] = exchange.url.path().split('/').collect::<Vec<_>>()[..]
         && body["data"]["state"].as_str().is_some_and(|state| state.starts_with(action))
         && let [(key, request)] = &exchange.writes[..]
+        && request["version"].is_null()
     {
         let read_at = replay.first_index_with(floor, &[(Subject::Basket(id.parse()?), &body["data"])]);
         // A retry of the request may get an entry much later, when there is space again.
@@ -188,9 +190,6 @@ fn explain(replay: &Replay, exchange: &Exchange, is_retried: bool, floor: u64) -
         });
         if is_read {
             replay.outcome(key).map_or(Ok(()), |entry| check_request(entry, request, exchange.url.path()))?;
-            let paid = &request["total"];
-            let is_paid = paid.is_null() || paid.as_f64() == body["data"]["total"].as_f64();
-            ensure!(is_paid, "the basket has a different total");
             return Ok(read_at);
         }
     }

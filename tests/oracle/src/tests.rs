@@ -3,7 +3,6 @@
 use bazaar_shop::{
     Listing, ListingChange, Quantity, Side, Trade,
     operation::{Actor, BasketAction, BasketRequest, NewBasket},
-    values::Total,
 };
 
 use super::*;
@@ -142,7 +141,7 @@ fn a_batch_is_one_entry() {
 }
 
 /// A log in which the key `k` buys a basket for 7.50 at index 2, and the key `pay` confirms it again at index 4.
-fn log_with_confirmation(total: Total) -> Vec<(u64, Command)> {
+fn log_with_confirmation(version: Option<u64>) -> Vec<(u64, Command)> {
     let line = Trade::new("k".parse().unwrap(), "A".parse().unwrap(), Side::Buy, Quantity::new(3).unwrap()).line();
     let basket = NewBasket {
         key: "k".parse().unwrap(),
@@ -152,7 +151,7 @@ fn log_with_confirmation(total: Total) -> Vec<(u64, Command)> {
         reference: None,
         hold_seconds: None,
     };
-    let action = BasketAction::Confirm { total: Some(total) };
+    let action = BasketAction::Confirm { version };
     let confirm = BasketRequest { key: "pay".parse().unwrap(), id: 1, action, actor: Actor::Admin, lines: None };
     vec![
         log().remove(0),
@@ -167,7 +166,7 @@ fn post(seconds: [u64; 2], path: &str, (key, request): (&str, Value), body: &Val
 
 #[test]
 fn a_repeated_confirmation_does_not_show_the_entry_of_its_later_retry() {
-    let mut log = log_with_confirmation(Total(750));
+    let mut log = log_with_confirmation(None);
     let trade = Trade::new("next".parse().unwrap(), "A".parse().unwrap(), Side::Buy, Quantity::new(3).unwrap());
     log.insert(2, (3, Command::new(vec![trade])));
     let confirmed = json!({ "data": Replay::of(&log).unwrap().outcome("k").unwrap().result });
@@ -184,18 +183,18 @@ fn a_repeated_confirmation_does_not_show_the_entry_of_its_later_retry() {
 }
 
 #[test]
-fn a_confirmation_for_a_wrong_total_never_succeeds() {
-    let log = log_with_confirmation(Total(1));
+fn a_second_confirmation_with_a_version_never_succeeds() {
+    let log = log_with_confirmation(Some(1));
     let confirmed = json!({ "data": Replay::of(&log).unwrap().outcome("k").unwrap().result });
-    let verdict = |log, total: f64| {
+    let verdict = |log, request: Value| {
         let history = [
             post([1, 2], "/baskets", ("k", json!({})), &confirmed),
-            post([3, 4], "/baskets/1/confirm", ("pay", json!({ "total": total })), &confirmed),
+            post([3, 4], "/baskets/1/confirm", ("pay", request), &confirmed),
         ];
         check(log, &history).map(drop).map_err(|error| format!("{error:#}"))
     };
-    assert!(verdict(&log[..], 0.01).unwrap_err().contains("entry 4 gives"));
-    // While disks are full, a retried confirmation is served without an entry.
-    verdict(&log[..2], 7.5).unwrap();
-    assert!(verdict(&log[..2], 0.01).unwrap_err().contains("different total"));
+    assert!(verdict(&log[..], json!({ "version": 1 })).unwrap_err().contains("entry 4 gives"));
+    // While disks are full, only a confirmation without a version is served without an entry.
+    verdict(&log[..2], json!({})).unwrap();
+    verdict(&log[..2], json!({ "version": 1 })).unwrap_err();
 }

@@ -78,6 +78,7 @@ impl Model {
             id,
             key,
             state,
+            version: 1,
             lines,
             account,
             reference,
@@ -175,15 +176,19 @@ impl Model {
             return Err(Rejection::BasketNotFound);
         }
         check_token(actor, key, &basket.key)?;
+        if let BasketAction::Confirm { version: Some(_) } = action {
+            check_token(&Actor::Token, key, &basket.key).map_err(|_| Rejection::VersionOfOtherToken)?;
+        }
         let mut failing = Vec::new();
         match (basket.state, action) {
             (BasketState::Held, _) if self.has_expired(&basket) => {
                 self.enter(None, *id, BasketState::Expired);
                 return Err(Rejection::HoldExpired);
             }
-            (BasketState::Held | BasketState::Confirmed, BasketAction::Confirm { total })
-                if total.is_some_and(|total| total != basket.total()) =>
-            {
+            (BasketState::Confirmed, BasketAction::Confirm { version: Some(_) }) => {
+                return Err(Rejection::BasketConfirmed);
+            }
+            (BasketState::Held, BasketAction::Confirm { version: Some(version) }) if *version != basket.version => {
                 return Err(Rejection::BasketChanged);
             }
             (BasketState::Held, BasketAction::Confirm { .. }) => failing = self.confirm(key, &basket),
@@ -210,6 +215,14 @@ impl Model {
 
     /// Returns the lines whose units do not exist.
     fn confirm(&mut self, key: &IdempotencyKey, basket: &Basket) -> Vec<(usize, Rejection)> {
+        let failing = self.missing_lines(basket);
+        if failing.is_empty() {
+            self.enter(Some(key), basket.id, BasketState::Confirmed);
+        }
+        failing
+    }
+
+    fn missing_lines(&self, basket: &Basket) -> Vec<(usize, Rejection)> {
         let mut taken = Vec::new();
         let mut failing = Vec::new();
         for (index, line) in basket.lines.iter().enumerate() {
@@ -219,9 +232,6 @@ impl Model {
             } else {
                 taken.push(*line);
             }
-        }
-        if failing.is_empty() {
-            self.enter(Some(key), basket.id, BasketState::Confirmed);
         }
         failing.into_iter().take(64).collect()
     }
@@ -245,11 +255,11 @@ impl Model {
             for (line, parts) in wanted.iter().zip(&mut kept) {
                 take(&mut unused, line, parts, |old| line.price.or(Some(self.stocks[&old.name].price)));
             }
-            let mut added = Vec::new();
+            let (mut existing, mut added) = (Vec::new(), Vec::new());
             let mut failing = Vec::new();
             after.lines.clear();
             for (index, (line, parts)) in wanted.iter().zip(kept).enumerate() {
-                match self.changed_line(&before, line, parts, &mut added) {
+                match self.changed_line(&before, line, parts, &mut existing, &mut added) {
                     Ok(lines) => after.lines.extend(lines),
                     Err(rejection) => failing.push((index, rejection)),
                 }
@@ -263,6 +273,10 @@ impl Model {
             for line in unused.iter().filter(|(_, left)| *left > 0).map(|(line, _)| line).chain(&added) {
                 self.stock_mut(line.name).version += 1;
             }
+            let offer = |hold: &Basket| Vec::from_iter(hold.lines.iter().map(|it| (it.name, it.quantity, it.price)));
+            after.version += u64::from(offer(&after) != offer(&before));
+        } else if let failing @ [_, ..] = &self.missing_lines(&before)[..] {
+            return Ok(failing.to_vec());
         }
         if seconds.is_some() {
             self.renewed.insert(before.id, self.time);
@@ -272,12 +286,14 @@ impl Model {
         Ok(Vec::new())
     }
 
-    /// The result of a requested line that keeps these `parts`. Extends the `added` units.
+    /// The result of a requested line that keeps these `parts`. Extends the kept units that are known to be
+    /// `existing`, and the `added` units.
     fn changed_line(
         &self,
         hold: &Basket,
         line: &Line,
         mut parts: Vec<PricedLine>,
+        existing: &mut Vec<PricedLine>,
         added: &mut Vec<PricedLine>,
     ) -> Result<Vec<PricedLine>, Rejection> {
         if let Some(&PricedLine { price, .. }) =
@@ -286,6 +302,13 @@ impl Model {
             return Err(Rejection::PriceLimit { price });
         }
         let kept = to_u64(units_of(&parts, line.name));
+        if kept > 0 {
+            let available = to_u64(self.stocks[&line.name].on_hand - units_of(existing, line.name));
+            if kept > available {
+                return Err(Rejection::InsufficientQuantity { available });
+            }
+            existing.extend(&parts);
+        }
         if let Ok(quantity) = Quantity::new(line.quantity.get() - kept) {
             let new = self.check(&Line { quantity, ..*line }, hold.account.as_ref(), units_of(added, line.name));
             let new = new.map_err(|mut rejection| {

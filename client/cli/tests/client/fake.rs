@@ -248,7 +248,8 @@ async fn account(State(state): Shared, Path(id): Path<String>, query: Parameters
 }
 
 fn basket(id: u64, state: &str) -> Value {
-    json!({"id": id, "state": state, "lines": [], "total": 0, "orders": [], "time": Timestamp::default(), "key": "k"})
+    let time = Timestamp::default();
+    json!({"id": id, "state": state, "version": 1, "lines": [], "total": 0, "orders": [], "time": time, "key": "k"})
 }
 
 async fn holds(State(state): Shared, query: Parameters) -> Json<Value> {

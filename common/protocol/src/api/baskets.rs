@@ -88,6 +88,9 @@ pub struct BasketView {
     #[cfg_attr(feature = "internal", schema(minimum = 1))]
     pub id: u64,
     pub state: BasketState,
+    /// Starts at 1, and grows when the lines or prices of a hold change. A new deadline keeps it.
+    #[cfg_attr(feature = "internal", schema(minimum = 1))]
+    pub version: u64,
     pub lines: Vec<PricedLineView>,
     /// Buys minus sells.
     pub total: Total,
@@ -112,10 +115,22 @@ impl BasketView {
     /// basket, its key is replaced by a placeholder.
     pub fn seen_by(basket: Basket, scope: Option<&KeyScope>) -> Self {
         let total = basket.total();
-        let Basket { id, state, lines, account, reference, time, expires, first_order, key } = basket;
+        let Basket { id, state, version, lines, account, reference, time, expires, first_order, key } = basket;
         let orders = first_order.map_or_else(Vec::new, |first| (first..).take(lines.len()).collect());
         let lines = lines.into_iter().map(PricedLineView::from).collect();
-        Self { id, state, lines, total, orders, time, expires, account, reference, key: key.seen_by(scope, id) }
+        Self {
+            id,
+            state,
+            version,
+            lines,
+            total,
+            orders,
+            time,
+            expires,
+            account,
+            reference,
+            key: key.seen_by(scope, id),
+        }
     }
 }
 
@@ -172,17 +187,20 @@ impl From<PricedLine> for PricedLineView {
 #[serde(deny_unknown_fields)]
 #[cfg_attr(not(feature = "internal"), non_exhaustive)]
 pub struct ConfirmBody {
-    /// The total of the goods that the customer has paid for, without shipping or coupons. If the basket's total
-    /// differs, the error is `basket_changed`, and the hold stays open.
+    /// The version that the hold had when the payment began. The hold must be open and still have it, so at most one
+    /// key succeeds. Otherwise the error is `basket_changed`, or says how the hold has ended.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
-    #[cfg_attr(feature = "internal", schema(nullable = false))]
-    pub total: Option<Total>,
+    #[cfg_attr(
+        feature = "internal",
+        schema(format = "uint64", maximum = 18_446_744_073_709_551_615_u64, nullable = false)
+    )]
+    pub version: Option<u64>,
 }
 
 impl ConfirmBody {
-    /// Confirms a hold only if it has this total.
-    pub fn new(total: Total) -> Self {
-        Self { total: Some(total) }
+    /// Confirms a hold only if it is open and has this version.
+    pub fn new(version: u64) -> Self {
+        Self { version: Some(version) }
     }
 }
 

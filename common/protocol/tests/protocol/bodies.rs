@@ -34,7 +34,9 @@ fn only_the_word_none_removes_a_maximum() {
 #[test]
 fn the_result_of_a_key_keeps_its_variant_when_it_gains_the_fields_of_another() {
     let time = "2026-03-01T09:30:00.123Z";
-    let basket = json!({"id": 1, "state": "held", "lines": [], "total": 1.25, "orders": [], "time": time, "key": "k"});
+    let basket = json!({
+        "id": 1, "state": "held", "version": 1, "lines": [], "total": 1.25, "orders": [], "time": time, "key": "k",
+    });
     let mut order = order_example();
     order["basket"] = json!(1);
     let forms = [

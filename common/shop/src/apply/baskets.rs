@@ -8,6 +8,7 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
+    iter::zip,
     time::Duration,
 };
 
@@ -110,6 +111,7 @@ impl<S: Store> Applier<'_, S> {
             id: self.state.last_basket,
             key: key.clone(),
             state: if expires.is_some() { BasketState::Held } else { BasketState::Confirmed },
+            version: 1,
             lines: lines.collect(),
             account: request.account.clone(),
             reference: request.reference.clone(),
@@ -194,7 +196,7 @@ impl<S: Store> Applier<'_, S> {
             return Ok(Decision::RetryWithLineCount { lines });
         }
         let mut basket: Basket = self.row(&rows::numbered(BASKET, request.id))?.ok_or(Rejection::BasketNotFound)?;
-        check_owner(&request.actor, key, (&basket.key, basket.account.as_ref()), Rejection::BasketNotFound)?;
+        check_sender(request, &basket)?;
         // A hold past its deadline is ended here, even if no periodic sweep has reached it yet. The request is then
         // rejected below, and this is the only rejection with a side effect. If the hold stayed open, a leader with a
         // slower clock could confirm it after its client was told that it had expired.
@@ -202,11 +204,8 @@ impl<S: Store> Applier<'_, S> {
             self.release(None, &mut basket, BasketState::Expired)?;
         }
         match (basket.state, &request.action) {
-            // The client's total does not match the basket's. Reject even if the basket is already confirmed: success
-            // must mean that the customer got what they paid for.
-            (BasketState::Held | BasketState::Confirmed, BasketAction::Confirm { total: Some(paid) })
-                if *paid != basket.total() =>
-            {
+            // The customer has changed the hold since this payment began.
+            (BasketState::Held, BasketAction::Confirm { version: Some(paid) }) if *paid != basket.version => {
                 return Err(Rejection::BasketChanged.into());
             }
             (BasketState::Held, BasketAction::Confirm { .. }) => self.confirm(key, &mut basket)?,
@@ -222,10 +221,10 @@ impl<S: Store> Applier<'_, S> {
             (BasketState::Confirmed, BasketAction::Return { lines, restock }) => {
                 return self.return_basket(key, &basket, lines.as_deref(), *restock);
             }
-            // The basket is already in the requested state, so the request is a successful no-op. For example, a
-            // payment webhook may arrive twice with different keys.
-            (BasketState::Confirmed, BasketAction::Confirm { .. }) | (BasketState::Cancelled, BasketAction::Cancel) => {
-            }
+            // The basket is already in the requested state, so the request is a successful no-op.
+            (BasketState::Confirmed, BasketAction::Confirm { version: None })
+            | (BasketState::Cancelled, BasketAction::Cancel) => {}
+            // This includes a confirmation with a version. Its key is new, so another payment has bought the goods.
             (BasketState::Confirmed, _) => return Err(Rejection::BasketConfirmed.into()),
             (BasketState::Cancelled, _) => return Err(Rejection::BasketCancelled.into()),
             (BasketState::Expired, _) => return Err(Rejection::HoldExpired.into()),
@@ -249,17 +248,23 @@ impl<S: Store> Applier<'_, S> {
         Ok(())
     }
 
-    /// Converts a hold to orders. Rejected only if a manager lowered a stock so far that held units are missing.
+    /// Converts a hold to orders.
     fn confirm(&mut self, key: &IdempotencyKey, basket: &mut Basket) -> Result<(), Failure<S::Error>> {
+        let steps = self.try_confirm(basket)?;
+        self.end_hold(Some(key), basket, BasketState::Confirmed, steps);
+        Ok(())
+    }
+
+    /// Computes the balances after buying each line of a hold, without storing anything. Rejected only if a manager
+    /// lowered a stock so far that held units are missing.
+    fn try_confirm(&self, basket: &Basket) -> Result<Vec<Balances>, Failure<S::Error>> {
         let mut draft = Draft::new(basket.account.as_ref());
         for (index, line) in basket.lines.iter().enumerate() {
             draft.step(self, index, line.name, |before| before.confirm(line.quantity))?;
         }
         // A rejection is stored forever, and each new key can cause another. So keep only the first rejected lines.
         draft.rejected.truncate(BASKET_LINES_USUAL.into());
-        let steps = draft.finish::<S::Error>()?;
-        self.end_hold(Some(key), basket, BasketState::Confirmed, steps);
-        Ok(())
+        draft.finish()
     }
 
     /// Ends a hold without orders and releases its units. `state` is `Cancelled` or `Expired`. No rule
@@ -303,6 +308,9 @@ impl<S: Store> Applier<'_, S> {
     }
 
     /// Gives an open hold the `wanted` lines, a new deadline, or both. If a line is rejected, the hold is unchanged.
+    ///
+    /// A change succeeds only if its result could be confirmed. Otherwise a shop would renew a hold whose units a count
+    /// has removed, and would ask the customer to pay for them again and again.
     fn change(
         &mut self,
         key: &IdempotencyKey,
@@ -314,9 +322,15 @@ impl<S: Store> Applier<'_, S> {
         if let Some(wanted) = wanted {
             let (lines, steps) = self.try_change(basket, wanted)?;
             steps.into_iter().for_each(|after| self.put_balances(after, basket.account.as_ref()));
+            let is_same = lines.len() == before.len() && zip(&lines, &before).all(|(new, old)| new.is_same_offer(old));
+            if !is_same {
+                basket.version += 1;
+            }
             basket.lines = lines;
             self.changes.rows.insert(rows::numbered(LINE_COUNT, basket.id), None);
             self.put_line_count(basket);
+        } else {
+            self.try_confirm(basket)?;
         }
         if let Some(seconds) = hold_seconds {
             basket.expires = Some(self.deadline(seconds));
@@ -334,8 +348,8 @@ impl<S: Store> Applier<'_, S> {
     /// Computes how a hold changes to the `wanted` lines, without storing anything. Returns the new lines, and the
     /// balances after each step that reserves or releases units.
     ///
-    /// Only additional units are checked against their stock's rules; units already held stay reserved. A wanted line
-    /// becomes several lines if its units have different prices.
+    /// Only additional units are checked against their stock's rules; units already held stay reserved, provided that
+    /// they still exist. A wanted line becomes several lines if its units have different prices.
     fn try_change(&self, basket: &Basket, wanted: &[Line]) -> Result<ChangedHold, Failure<S::Error>> {
         // `unused` counts the units of each old line that are not carried over. `kept` holds the units carried over to
         // each new line.
@@ -344,13 +358,16 @@ impl<S: Store> Applier<'_, S> {
         let quantity_of = |units| Quantity::new(units).expect("a part of a line");
         let mut draft = Draft::new(basket.account.as_ref());
         let mut lines = Vec::with_capacity(wanted.len());
+        // For each stock, the units on hand that no earlier line has kept.
+        let mut on_hand = BTreeMap::new();
         for (index, (line, mut parts)) in wanted.iter().zip(kept).enumerate() {
-            let missing = line.quantity.get() - parts.iter().map(|part| part.units).sum::<u64>();
-            if let Err(rejection) = parts.iter().try_for_each(|part| line.check_limit(part.price)) {
+            let kept = parts.iter().map(|part| part.units).sum::<u64>();
+            let missing = line.quantity.get() - kept;
+            let stock_on_hand = || self.state.stocks.get(&line.name).map_or(0, |stock| stock.on_hand);
+            if let Err(rejection) = keep(line, &parts, on_hand.entry(line.name).or_insert_with(stock_on_hand)) {
                 draft.rejected.push((index, rejection));
             } else if missing > 0 {
                 let added = Line { quantity: quantity_of(missing), ..*line };
-                let kept = line.quantity.get() - missing;
                 let hold =
                     |before: Balances| before.check(&added).map(|()| before.moved(Movement::Hold, added.quantity));
                 let after =
@@ -467,27 +484,23 @@ impl<S: Store> Applier<'_, S> {
 /// Decides a request about a basket while the disks are too full for ordinary log entries.
 ///
 /// Returns `None` if the request would end an open hold. Such a request still gets a log entry, from reserved space. A
-/// repeated confirmation or cancellation gets the basket. All other requests get [`Decision::NoSpace`], because their
-/// retries could exhaust the reserved space.
+/// repeated cancellation, or confirmation without a version, gets the basket. All other requests get
+/// [`Decision::NoSpace`], because their retries could exhaust the reserved space.
 pub fn decide_without_log(state: &AppliedState, request: &BasketRequest, basket: Option<Basket>) -> Option<Decision> {
-    let is_own = |basket: &Basket| {
-        check_owner(&request.actor, &request.key, (&basket.key, basket.account.as_ref()), Rejection::BasketNotFound)
-            .is_ok()
-    };
+    let is_own = |basket: &Basket| check_sender(request, basket).is_ok();
     let Some(basket) = basket.filter(is_own) else { return Some(Decision::NoSpace) };
     // A confirmation fails, and so ends no hold, if a stock has fewer units on hand than the hold has reserved.
     let exists = |units: &UnitChange| state.stocks[&units.name].on_hand.cast_signed() >= units.held;
     match (basket.state, &request.action) {
-        (_, BasketAction::Confirm { total: Some(paid) }) if *paid != basket.total() => Some(Decision::NoSpace),
+        (_, BasketAction::Confirm { version: Some(paid) }) if *paid != basket.version => Some(Decision::NoSpace),
         (BasketState::Held, BasketAction::Cancel) => None,
         (BasketState::Held, BasketAction::Confirm { .. })
             if UnitChange::of_hold(&[], &basket.lines).iter().all(exists) =>
         {
             None
         }
-        (BasketState::Confirmed, BasketAction::Confirm { .. }) | (BasketState::Cancelled, BasketAction::Cancel) => {
-            Some(Decision::Basket(Box::new(basket)))
-        }
+        (BasketState::Confirmed, BasketAction::Confirm { version: None })
+        | (BasketState::Cancelled, BasketAction::Cancel) => Some(Decision::Basket(Box::new(basket))),
         _ => Some(Decision::NoSpace),
     }
 }
@@ -551,6 +564,15 @@ fn keep_units(
     kept
 }
 
+/// Decides whether a changed `line` can keep these `parts`: their prices must be within its limit, and their units must
+/// exist. If so, subtracts them from `on_hand`.
+fn keep(line: &Line, parts: &[Part], on_hand: &mut u64) -> Result<(), Rejection> {
+    parts.iter().try_for_each(|part| line.check_limit(part.price))?;
+    let units = parts.iter().map(|part| part.units).sum();
+    *on_hand = on_hand.checked_sub(units).ok_or(Rejection::InsufficientQuantity { available: *on_hand })?;
+    Ok(())
+}
+
 /// Decides how many units of the order `bought` to return: the `wanted` quantity, or else all that are left. `returned`
 /// units were already returned. Rejects a sell, and a quantity above what is left.
 fn returnable(bought: &Order, returned: u64, wanted: Option<Quantity>) -> Result<Quantity, Rejection> {
@@ -572,6 +594,15 @@ fn with_kept(rejection: Rejection, kept: u64) -> Rejection {
         Rejection::AccountLimit { available } => Rejection::AccountLimit { available: available + kept },
         other => other,
     }
+}
+
+/// Checks that the sender of a request may do this with the basket.
+fn check_sender(request: &BasketRequest, basket: &Basket) -> Result<(), Rejection> {
+    check_owner(&request.actor, &request.key, (&basket.key, basket.account.as_ref()), Rejection::BasketNotFound)?;
+    // Each token has its own keys. If a shop's process ran with an admin's token, one payment would have two keys. One
+    // of them would lose to the other, and the shop would void a payment that has bought the goods.
+    let has_version = matches!(request.action, BasketAction::Confirm { version: Some(_) });
+    if has_version && request.key.scope() != basket.key.scope() { Err(Rejection::VersionOfOtherToken) } else { Ok(()) }
 }
 
 /// Checks that the sender of a request may change a basket or an order. `key` is the key of the request, and `owner`

@@ -1,7 +1,7 @@
 //! Holds: how they are changed, confirmed and ended.
 
 use bazaar_shop::{
-    Cents, ListingChange, Operation, Outcome, Rejection,
+    Cents, KeyScope, ListingChange, Operation, Outcome, Rejection,
     Side::{self, Buy, Sell},
     Timestamp,
     apply::{Store, decide_without_log, holds::Hold, rows},
@@ -10,7 +10,6 @@ use bazaar_shop::{
     limits::{BASKET_LINES_MAX, BASKET_LINES_USUAL, HOLDS_MAX},
     operation::{Actor, BasketAction, BasketRequest, Line, QuantityChange, Update},
     order::Decision,
-    values::Total,
 };
 
 use crate::shop::{CONFIRM, Shop, YEAR_MS, key, trade};
@@ -110,14 +109,125 @@ fn a_line_without_a_price_never_inherits_that_of_a_gift() {
 }
 
 #[test]
-fn a_confirmation_with_a_total_succeeds_only_for_that_total() {
+fn the_version_grows_only_when_lines_or_prices_change() {
+    let mut shop = Shop::new();
+    let id = shop.hold(2);
+    reprice(&mut shop, 9);
+    let priced = |cents, quantity| Line { price: Cents::new(cents).ok(), ..line(quantity) };
+    let other = trade("k", "B", Buy, 2).line();
+    for (what, lines, version) in [
+        ("a new deadline", None, 1),
+        ("the same cart, after the stock's price has changed", Some(vec![line(2)]), 1),
+        ("a rejected cart", Some(vec![line(999)]), 1),
+        ("the same price, now set by a manager", Some(vec![priced(1_599, 2)]), 1),
+        ("other goods with the same total", Some(vec![other]), 2),
+        ("another price", Some(vec![Line { price: Cents::new(1).ok(), ..other }]), 3),
+        ("an earlier cart again", Some(vec![other]), 4),
+        ("another line", Some(vec![other, priced(5, 1)]), 5),
+        ("the lines in another order", Some(vec![priced(5, 1), other]), 6),
+    ] {
+        for _ in 0..2 {
+            shop.settle(id, BasketAction::Change { lines: lines.clone(), hold_seconds: Some(10) }).unwrap();
+            assert_eq!(shop.read(id).version, version, "{what}");
+        }
+    }
+}
+
+#[test]
+fn a_cart_whose_line_was_split_by_price_keeps_its_version_when_sent_again() {
+    let mut shop = Shop::new();
+    let id = shop.hold(2);
+    reprice(&mut shop, 9);
+    for _ in 0..2 {
+        change_lines(&mut shop, id, &[line(3)]).unwrap();
+        assert_eq!((shop.read(id).version, quantities_and_prices(&shop, id)), (2, vec![(2, 1_599), (1, 9)]));
+    }
+}
+
+#[test]
+fn a_confirmation_with_a_version_needs_an_open_hold_with_that_version() {
+    let mut shop = Shop::new();
+    let expired = shop.hold(1);
+    shop.now_ms += 10_000;
+    let [open, confirmed, cancelled] = [1; 3].map(|units| shop.hold(units));
+    change_lines(&mut shop, open, &[line(5)]).unwrap();
+    shop.settle(confirmed, CONFIRM).unwrap();
+    shop.settle(cancelled, BasketAction::Cancel).unwrap();
+    for (id, version, expected) in [
+        (expired, Some(1), Err(Rejection::HoldExpired)),
+        (cancelled, Some(1), Err(Rejection::BasketCancelled)),
+        (confirmed, Some(1), Err(Rejection::BasketConfirmed)),
+        (confirmed, Some(2), Err(Rejection::BasketConfirmed)),
+        (open, Some(1), Err(Rejection::BasketChanged)),
+        (open, Some(3), Err(Rejection::BasketChanged)),
+        (open, Some(2), Ok(Outcome::Basket { id: open })),
+        (open, Some(2), Err(Rejection::BasketConfirmed)),
+        (open, None, Ok(Outcome::Basket { id: open })),
+    ] {
+        assert_eq!(shop.settle(id, BasketAction::Confirm { version }), expected, "basket {id}, version {version:?}");
+    }
+    assert_eq!(shop.units(), (94, 0, 6));
+}
+
+#[test]
+fn each_payment_keeps_the_result_of_its_confirmation() {
     let mut shop = Shop::new();
     let id = shop.hold(1);
-    let paid = |cents| BasketAction::Confirm { total: Some(Total(cents)) };
-    change_lines(&mut shop, id, &[line(5)]).unwrap();
-    assert_eq!((shop.settle(id, paid(1_599)), shop.units()), (Err(Rejection::BasketChanged), (95, 5, 0)));
-    assert_eq!([shop.settle(id, paid(7_995)), shop.settle(id, paid(7_995))], [Ok(Outcome::Basket { id }); 2]);
-    assert_eq!(shop.settle(id, paid(1_599)), Err(Rejection::BasketChanged));
+    let confirm = |payment: &str, version| {
+        let key = key(payment).scoped(KeyScope::new("till").ok().as_ref());
+        let action = BasketAction::Confirm { version: Some(version) };
+        Operation::OnBasket(BasketRequest { key, id, action, actor: Actor::Token, lines: None })
+    };
+    shop.apply(vec![confirm("early", 2)]);
+    change_lines(&mut shop, id, &[line(2)]).unwrap();
+    for _ in 0..2 {
+        let decisions = shop.apply(vec![confirm("early", 2), confirm("first", 2), confirm("second", 2)]);
+        let outcomes: Vec<Outcome> = decisions.iter().filter_map(Decision::outcome).collect();
+        let [changed, confirmed] = [Rejection::BasketChanged, Rejection::BasketConfirmed].map(Outcome::Rejected);
+        assert_eq!(outcomes, [changed, Outcome::Basket { id }, confirmed]);
+    }
+}
+
+#[test]
+fn an_admin_cannot_confirm_a_version_of_another_token() {
+    let mut shop = Shop::new();
+    let id = shop.hold(1);
+    (shop.token, shop.actor) = ("operator", Actor::Admin);
+    // Once while the hold is open, and once after it is confirmed.
+    for _ in 0..2 {
+        assert_eq!(shop.settle(id, BasketAction::Confirm { version: Some(1) }), Err(Rejection::VersionOfOtherToken));
+        shop.settle(id, CONFIRM).unwrap();
+    }
+}
+
+#[test]
+fn a_change_succeeds_only_if_its_result_could_be_confirmed() {
+    let missing = |index, available| vec![(index, Rejection::InsufficientQuantity { available })];
+    let other = trade("k", "B", Buy, 1).line();
+    // A hold has 4 units, of which a count has left 2.
+    for (lines, hold_seconds, expected) in [
+        (None, Some(60), missing(0, 2)),
+        (Some(vec![line(4)]), Some(60), missing(0, 2)),
+        (Some(vec![line(3)]), None, missing(0, 2)),
+        (Some(vec![line(5)]), Some(60), missing(0, 2)),
+        (Some(vec![other, line(4)]), Some(60), missing(1, 2)),
+        (Some(vec![line(1), line(2)]), Some(60), missing(1, 1)),
+        (Some(vec![line(2)]), Some(60), Vec::new()),
+        (Some(vec![other]), Some(60), Vec::new()),
+    ] {
+        let mut shop = Shop::new();
+        let id = shop.hold(4);
+        let count = QuantityChange::Count { on_hand: 2, since: None };
+        shop.update(Update { quantity: Some(count), ..Update::default() }).unwrap();
+        let (before, key) = (shop.read(id), shop.key());
+        let outcome = shop.settle(id, BasketAction::Change { lines: lines.clone(), hold_seconds }).unwrap();
+        if expected.is_empty() {
+            assert_eq!([Ok(outcome), shop.settle(id, CONFIRM)], [Ok(Outcome::Basket { id }); 2], "{lines:?}");
+        } else {
+            assert_eq!(outcome, Outcome::BasketRejected, "{lines:?}");
+            assert_eq!((shop.rejected_lines(&key), shop.read(id)), (expected, before), "{lines:?}");
+        }
+    }
 }
 
 #[test]
@@ -238,14 +348,15 @@ fn without_space_only_a_request_that_ends_a_hold_gets_an_entry() {
     shop.settle(cancelled, BasketAction::Cancel).unwrap();
     let count = QuantityChange::Count { on_hand: 5, since: None };
     shop.update(Update { quantity: Some(count), ..Update::default() }).unwrap();
-    let paid = |cents| BasketAction::Confirm { total: Some(Total(cents)) };
+    let paid = |version| BasketAction::Confirm { version: Some(version) };
     let repeated = |id| Some(Decision::Basket(Box::new(shop.read(id))));
     for (id, action, expected) in [
-        (small, paid(5 * 1_599), None),
-        (small, paid(1), Some(Decision::NoSpace)),
+        (small, paid(1), None),
+        (small, paid(2), Some(Decision::NoSpace)),
         (large, CONFIRM, Some(Decision::NoSpace)),
         (large, BasketAction::Cancel, None),
         (confirmed, CONFIRM, repeated(confirmed)),
+        (confirmed, paid(1), Some(Decision::NoSpace)),
         (confirmed, BasketAction::Cancel, Some(Decision::NoSpace)),
         (cancelled, BasketAction::Cancel, repeated(cancelled)),
     ] {

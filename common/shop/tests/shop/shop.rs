@@ -14,7 +14,7 @@ use bazaar_shop::{
 };
 
 pub(crate) const YEAR_MS: u64 = 365 * 86_400_000;
-pub(crate) const CONFIRM: BasketAction = BasketAction::Confirm { total: None };
+pub(crate) const CONFIRM: BasketAction = BasketAction::Confirm { version: None };
 
 pub(crate) fn name(text: &str) -> StockName {
     text.parse().unwrap()

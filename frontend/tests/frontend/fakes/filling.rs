@@ -69,6 +69,7 @@ impl World {
             id,
             key: IdempotencyKey::new(&format!("hold-{id}")).unwrap().scoped(Some(&KeyScope::new(token).unwrap())),
             state: BasketState::Held,
+            version: 1,
             lines: (0..lines).map(line).collect(),
             account: account(owner),
             reference: None,

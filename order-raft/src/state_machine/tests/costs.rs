@@ -184,7 +184,16 @@ fn a_short_request_that_can_be_repeated_adds_little_to_the_disk() {
     let run = |operations| apply(&state, state.applied_index() + 1, &Command::new(operations));
     let stored =
         || state.flush_db().unwrap().dump().unwrap().iter().map(|row| row.0.len() + row.1.len()).sum::<usize>();
-    // After these counts, every line of a confirmation fails.
+    let check = |what, action, outcome| {
+        let before = stored();
+        assert_eq!(run(vec![settle(what, 2, action, BASKET_LINES_MAX)])[0].outcome(), Some(outcome));
+        let added = stored() - before;
+        println!("{what}: {added} bytes");
+        assert!(added <= OPERATION_BYTES_MAX, "{what}: {added} bytes");
+    };
+    let later = || BasketAction::Change { lines: None, hold_seconds: Some(60) };
+    check("later", later(), Outcome::Basket { id: 2 });
+    // After these counts, every line of a confirmation or a renewal fails.
     let none_left = Update { quantity: Some(QuantityChange::Count { on_hand: 0, since: None }), ..Update::default() };
     let count = |line| Listing {
         key: key(&format!("count {line}")),
@@ -192,16 +201,8 @@ fn a_short_request_that_can_be_repeated_adds_little_to_the_disk() {
         ..listing(&stock(line), 0)
     };
     run((0..BASKET_LINES_MAX).map(|line| count(line).into()).collect());
-    let later = BasketAction::Change { lines: None, hold_seconds: Some(60) };
-    for (what, action, outcome) in
-        [("later", later, Outcome::Basket { id: 2 }), ("confirm", CONFIRM, Outcome::BasketRejected)]
-    {
-        let before = stored();
-        assert_eq!(run(vec![settle(what, 2, action, BASKET_LINES_MAX)])[0].outcome(), Some(outcome));
-        let added = stored() - before;
-        println!("{what}: {added} bytes");
-        assert!(added <= OPERATION_BYTES_MAX, "{what}: {added} bytes");
-    }
+    check("later again", later(), Outcome::BasketRejected);
+    check("confirm", CONFIRM, Outcome::BasketRejected);
 }
 
 #[test]

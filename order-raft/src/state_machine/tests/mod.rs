@@ -38,7 +38,7 @@ use crate::{
 type LeaderId = openraft::impls::leader_id_std::LeaderId<u64, u64>;
 
 pub(crate) const INDEX_STEP_ORDERS: usize = index::STEP_ORDERS_MAX;
-const CONFIRM: BasketAction = BasketAction::Confirm { total: None };
+const CONFIRM: BasketAction = BasketAction::Confirm { version: None };
 
 fn log_id(index: u64) -> LogId {
     LogId { leader_id: LeaderId::new(1, 1).to_committed(), index }

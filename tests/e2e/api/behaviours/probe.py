@@ -132,8 +132,8 @@ async def storage(bazaar):
     print("results that differ after they were stored as JSON:", ", ".join(different) or "none")
     buy = bazaar.create_order({**BUY, "limit_price": stored(results["stock"])["price"]}, key=new_key())
     print("a buy with the stored price as its limit:", await outcome(buy))
-    confirm = bazaar.confirm_basket(hold["id"], {"total": stored(hold)["total"]}, key=new_key())
-    print("a confirmation with the stored total:", await outcome(confirm))
+    confirm = bazaar.confirm_basket(hold["id"], {"version": stored(hold)["version"]}, key=new_key())
+    print("a confirmation with the stored version:", await outcome(confirm))
 
 
 async def wrong_port():

@@ -102,11 +102,11 @@ async fn storage(bazaar: &Bazaar) -> Result<Vec<String>> {
     let mut limited = buy()?;
     limited.limit_price = Some(stored(&bazaar.get_stock(limited.name).await?)?.price);
     let bought = bazaar.create_order(&new_key(), &stored(&limited)?).await;
-    let confirmed = bazaar.confirm_basket(&new_key(), hold.id, &ConfirmBody::new(stored(&hold)?.total)).await;
+    let confirmed = bazaar.confirm_basket(&new_key(), hold.id, &ConfirmBody::new(stored(&hold)?.version)).await;
     Ok(vec![
         format!("results that differ after they were stored as JSON: {different}"),
         format!("a buy with the stored price as its limit: {}", outcome(bought)),
-        format!("a confirmation with the stored total: {}", outcome(confirmed)),
+        format!("a confirmation with the stored version: {}", outcome(confirmed)),
     ])
 }
 

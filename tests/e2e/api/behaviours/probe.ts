@@ -76,8 +76,8 @@ async function storage() {
   console.log("results that differ after they were stored as JSON:", different);
   const buy = bazaar.createOrder({ ...BUY, limit_price: stored(await bazaar.getStock("S1")).price });
   console.log("a buy with the stored price as its limit:", await outcome(buy));
-  const confirm = bazaar.confirmBasket(hold.id, { total: stored(hold).total });
-  console.log("a confirmation with the stored total:", await outcome(confirm));
+  const confirm = bazaar.confirmBasket(hold.id, { version: stored(hold).version });
+  console.log("a confirmation with the stored version:", await outcome(confirm));
 }
 
 async function wrongPort() {

@@ -218,7 +218,7 @@ mod tests {
 
     const RUNS: u32 = 100;
     /// All but those for too many stocks, holds and lines.
-    const KINDS_OF_REJECTIONS: usize = 21;
+    const KINDS_OF_REJECTIONS: usize = 22;
 
     #[test]
     fn generated_runs_match_the_model_and_reach_every_rejection() {

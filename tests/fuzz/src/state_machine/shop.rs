@@ -224,8 +224,8 @@ fn actor(u: &mut Unstructured<'_>) -> Result<Actor> {
 
 fn action(u: &mut Unstructured<'_>) -> Result<BasketAction> {
     Ok(match u.int_in_range(0..=6)? {
-        0 => BasketAction::Confirm { total: None },
-        1 => BasketAction::Confirm { total: Some(bazaar_shop::values::Total(u.int_in_range(0..=3)?)) },
+        0 => BasketAction::Confirm { version: None },
+        1 => BasketAction::Confirm { version: Some(*u.choose(&[1, 1, 2, 3])?) },
         2 => BasketAction::Cancel,
         3 | 4 => {
             let lines: Vec<Line> = (0..u.int_in_range(0..=3)?).map(|_| line(u, true)).collect::<Result<_>>()?;

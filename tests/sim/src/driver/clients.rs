@@ -301,7 +301,8 @@ impl<'a> Clients<'a> {
             11..14 => {
                 let id = self.recent_basket(5);
                 let action = dice.pick(&["confirm", "confirm", "cancel"]);
-                let body = if action == "confirm" && dice.one_in(3) { json!({ "total": 2.5 }) } else { json!({}) };
+                let has_version = action == "confirm" && !dice.one_in(3);
+                let body = if has_version { json!({ "version": dice.pick(&[1, 1, 2]) }) } else { json!({}) };
                 self.new_write(format!("/baskets/{id}/{action}"), body)
             }
             14..16 => {

@@ -15,7 +15,6 @@ use bazaar_shop::{
     limits::HOLD_SECONDS_MAX,
     operation::{BasketAction, ReturnedLine},
     values::InvalidValue,
-    values::Total,
 };
 use clap::{ArgGroup, Args, Subcommand};
 use futures::future::join_all;
@@ -77,14 +76,16 @@ enum BasketCommand {
         /// ID of the basket.
         id: u64,
     },
-    /// Buy what a hold has reserved. Confirming again shows the same orders.
-    #[command(after_help = "Examples:\n  bazaar basket confirm 5\n  bazaar basket confirm 5 --total 31.98")]
+    /// Buy what a hold has reserved. Without --version, confirming again shows the same orders.
+    #[command(
+        after_help = "Examples:\n  bazaar basket confirm 5\n  bazaar basket confirm 5 --version 2 --key payment-17"
+    )]
     Confirm {
         #[command(flatten)]
         args: SettleArgs,
-        /// Confirm only if the basket has this total, the value of the goods the customer paid for.
-        #[arg(long, value_name = "AMOUNT", value_parser = parse_total)]
-        total: Option<Total>,
+        /// Confirm only if the hold is open and has this version. At most one key then succeeds.
+        #[arg(long, value_name = "NUMBER")]
+        version: Option<u64>,
     },
     /// Release what a hold has reserved.
     #[command(after_help = "Examples:\n  bazaar basket cancel 5")]
@@ -196,9 +197,9 @@ struct HoldsArgs {
 pub async fn run(context: &Context, args: BasketArgs) -> Result<()> {
     match args.action {
         BasketCommand::New(args) => create(context, args).await,
-        BasketCommand::Confirm { args: SettleArgs { id, key }, total } => {
+        BasketCommand::Confirm { args: SettleArgs { id, key }, version } => {
             let change = Change::new(key);
-            settle(context, &change, context.frontend.confirm_basket(&change.key, id, &ConfirmBody { total })).await
+            settle(context, &change, context.frontend.confirm_basket(&change.key, id, &ConfirmBody { version })).await
         }
         BasketCommand::Cancel(SettleArgs { id, key }) => {
             let change = Change::new(key);
@@ -323,11 +324,6 @@ fn parse_line(line: &str) -> Result<LineBody> {
     })
 }
 
-/// Parses the value of `--total`, an amount of money such as `31.98`.
-fn parse_total(text: &str) -> Result<Total, &'static str> {
-    text.parse().map_err(|_| "expected an amount with at most two decimals, such as 31.98")
-}
-
 /// Waits for a request that ends a hold, and prints the basket.
 async fn settle(
     context: &Context,
@@ -360,7 +356,7 @@ impl Report for Changed<'_, BasketReturn> {
 impl Report for Changed<'_, BasketView> {
     fn to_text(&self, colour: bool) -> String {
         let note = if self.replayed { " (duplicate key; current state shown)" } else { "" };
-        format!("{}, key {}{note}", self.data.to_text(colour), self.data.key)
+        format!("{}, key {}{note}", self.data.to_text(colour), self.key)
     }
 }
 
@@ -372,7 +368,7 @@ impl Report for BasketView {
             rows.add_row([order, name.to_string(), side.to_string(), quantity.to_string(), price.to_string()]);
         }
         let state = match self.state {
-            BasketState::Held => &format!("held until {}", or_dash(self.expires)),
+            BasketState::Held => &format!("held until {}, version {}", or_dash(self.expires), self.version),
             ended => ended.as_str(),
         };
         let mut text = format!("{}\nbasket {}: {state}, total {}", table_text(&rows), self.id, self.total);

@@ -35,6 +35,9 @@ pub(crate) struct Changed<'a, T> {
     /// Whether an earlier request with the same key already applied this change.
     pub(crate) replayed: bool,
     cluster_id: &'a Option<String>,
+    /// The key of this write. A basket's own key is that of the request that created it.
+    #[serde(skip)]
+    pub(crate) key: &'a IdempotencyKey,
 }
 
 impl Change {
@@ -78,7 +81,8 @@ impl Change {
     where
         for<'a> Changed<'a, T>: Report,
     {
-        context.printer.print(&Changed { data: &reply.data, replayed: reply.replayed, cluster_id: &reply.cluster_id });
+        let Reply { data, replayed, cluster_id, .. } = reply;
+        context.printer.print(&Changed { data, replayed: *replayed, cluster_id, key: &self.key });
         self.check_printed()
     }
 
@@ -96,9 +100,14 @@ impl Change {
     fn failed(&self, failure: &Failure, explanation: &str) -> CliError {
         if !failure.leaves_trade_unknown(self.attempt) {
             // A rejection is stored under its key, so the same key would be rejected again. The hint is left out if the
-            // server's message already gives it, or if the hold has ended, which no key can change.
-            let no_hint =
-                [ErrorKind::KeyReused, ErrorKind::HoldExpired, ErrorKind::BasketCancelled, ErrorKind::BasketConfirmed];
+            // server's message already gives it, or if the hold has ended or changed, which no key can undo.
+            let no_hint = [
+                ErrorKind::KeyReused,
+                ErrorKind::HoldExpired,
+                ErrorKind::BasketCancelled,
+                ErrorKind::BasketConfirmed,
+                ErrorKind::BasketChanged,
+            ];
             let is_stored =
                 self.attempt == Attempt::MaybeRetry && !failure.kind().is_some_and(|kind| no_hint.contains(&kind));
             let hint = if is_stored { "; use a new --key to try again" } else { "" };

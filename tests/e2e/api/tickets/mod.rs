@@ -1,0 +1,106 @@
+//! The example shop and its checkout. The Python scripts in this directory play the customers.
+
+use std::{path::Path, time::Duration};
+
+use anyhow::{Context, Result, ensure};
+use bazaar_harness::{
+    Cluster, Name,
+    cluster::wait_success,
+    process::{Process, binary},
+    wait_until,
+};
+
+use super::packages::{shell, wait_installed};
+use crate::browser::Browser;
+
+/// A cluster with tickets. Its directory contains everything the example needs, and the `extra` Python packages.
+async fn prepare_shop(tickets: &str, extra: &str) -> Result<Cluster> {
+    let cluster = Cluster::start().await?;
+    cluster.run_bazaar("add", &["stocks", "add", "Ticket", "--price", "49", "--quantity", tickets]).await?;
+    let install = r#"python3 -m venv venv
+        venv/bin/pip install --quiet "$project/client/python" --requirement "$project/examples/tickets/requirements.txt""#;
+    wait_installed(shell(&cluster, "install", &format!("{install} {extra}"))?).await?;
+    Ok(cluster)
+}
+
+/// The command that runs a script of this directory. The URLs of a frontend and of the catalog must follow.
+fn python(script: &str) -> String {
+    format!(r#"env PYTHONPATH="$project/examples/tickets" venv/bin/python "$project/tests/e2e/api/tickets/{script}""#)
+}
+
+/// Runs a script, and kills the leader whenever it prints a dot.
+async fn run_while_killing_leaders(mut cluster: Cluster, script: &str) -> Result<()> {
+    let command = format!("exec {} {} {}", python(script), cluster.url(), cluster.url_of(Name::Catalog));
+    let mut customers = shell(&cluster, "customers", &command)?;
+    let dots = |customers: &Process| customers.output().lines().filter(|line| *line == ".").count();
+    let mut leaders_killed = 0;
+    while customers.try_wait()?.is_none() {
+        if dots(&customers) > leaders_killed {
+            let leader = Name::Replica(cluster.leader().await?);
+            cluster.kill(leader);
+            cluster.restart(leader).await?;
+            leaders_killed += 1;
+        }
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    println!("{}{leaders_killed} leaders killed", wait_success(customers).await?.replace(".\n", ""));
+    ensure!(leaders_killed > 0);
+    cluster.check(None).await.map(drop)
+}
+
+#[tokio::test]
+#[cfg_attr(not(feature = "python"), ignore = "needs Python")]
+async fn the_money_of_the_example_shop_equals_its_tickets_wherever_it_is_killed() -> Result<()> {
+    run_while_killing_leaders(prepare_shop("100000", "").await?, "crashes.py").await
+}
+
+#[tokio::test]
+#[cfg_attr(not(feature = "python"), ignore = "needs Python")]
+async fn each_customer_in_a_rush_pays_for_exactly_their_tickets() -> Result<()> {
+    run_while_killing_leaders(prepare_shop("50", "").await?, "rush.py").await
+}
+
+#[tokio::test]
+#[cfg_attr(not(all(feature = "python", feature = "root", feature = "ipv6")), ignore = "needs Python, root and IPv6")]
+async fn the_checkout_has_valid_types_and_works_with_an_emulator_of_stripe() -> Result<()> {
+    let cluster = prepare_shop("1", "mypy stripe==17.2.0 localstripe==1.15.10").await?;
+    wait_installed(shell(&cluster, "types", r#"venv/bin/mypy --strict "$project"/examples/tickets/*.py"#)?).await?;
+    // The namespace needs a cluster of its own, which ends with the script.
+    let commands = format!(
+        r#"export project; exec unshare --net --pid --mount-proc --kill-child bash -ec 'ip link set lo up
+            "$0" --config "$project/config/cluster.toml" cluster start --data inner
+            {} http://127.0.0.1:8080 http://127.0.0.1:8087' '{}'"#,
+        python("with_stripe.py"),
+        binary("bazaar").display(),
+    );
+    wait_success(shell(&cluster, "stripe", &commands)?).await.map(drop)
+}
+
+#[tokio::test]
+#[cfg_attr(not(all(feature = "browser", feature = "python")), ignore = "needs a browser and Python")]
+async fn the_example_shop_keeps_the_tickets_of_a_buyer_who_comes_back_from_another_site() -> Result<()> {
+    let cluster = prepare_shop("3", "").await?;
+    let page = Browser::open(cluster.directory()).await?;
+    let start = r#"exec venv/bin/python "$project/examples/tickets/shop.py" --port 0 --hold-seconds 600 --url"#;
+    let shop = shell(&cluster, "shop", &format!("{start} {}", cluster.url()))?;
+    let address = || async { Some(shop.output().split_once("open ")?.1.split_once('\n')?.0.to_owned()) };
+    let url = wait_until("the shop prints its address", address).await.with_context(|| shop.output())?;
+    let press = async |action: &str, result: &str| {
+        page.click(&format!("[data-action={action}]")).await?;
+        page.wait_for_text("main", result).await
+    };
+    page.go(&url).await?;
+    press("reserve", "asks for $49.00").await?;
+    press("pay", "$49.00 paid").await?;
+
+    press("reserve", "asks for $49.00").await?;
+    page.go(&format!("data:text/html,<a href='{url}'>back</a>")).await?;
+    page.click("a").await?;
+    page.wait_for_text("#purchases", "$49.00 paid").await?;
+    page.wait_for_text("#purchases", "reserved for").await?;
+    if let Some(directory) = std::env::var_os("BAZAAR_SCREENSHOTS") {
+        page.screenshot(780, &Path::new(&directory).join("tickets.png")).await?;
+    }
+    press("refund", "your money back").await?;
+    press("release", "3 left").await
+}
