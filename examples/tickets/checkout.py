@@ -54,11 +54,23 @@ def finish_checkout(payment_id: str) -> list[int]:
     payment = payments.get(payment_id)
     if not payment.was_authorized:
         return []
+    basket = None
     with until_conflict():
         key = f"confirm/{payment.id}"
         basket = bazaar.confirm_basket(payment.basket, {"version": payment.version}, key=key, cluster_id=payment.cluster)
-        if payments.capture(payment.id):
-            return basket["orders"]
-        bazaar.return_basket(payment.basket, key=f"return/{payment.id}")
-    payments.void(payment.id)
+    if basket is None:
+        payments.void(payment.id)
+    elif payments.capture(payment.id):
+        return basket["orders"]
+    else:
+        take_back(payment)
     return []
+
+
+def take_back(payment: payments.Payment) -> None:
+    """Puts the goods of a payment back on sale. Raises if the customer no longer has them."""
+    try:
+        bazaar.return_basket(payment.basket, key=f"return/{payment.id}")
+    except Rejected as error:
+        if error.kind != "return_limit":  # Somebody has returned them already.
+            raise

@@ -54,11 +54,7 @@ def receive(payment_id: str) -> list[int]:
     payment = payments.get(payment_id)
     # Whoever has refunded the payment, its tickets go back on sale.
     if payment.status == "refunded":
-        try:
-            checkout.bazaar.return_basket(payment.basket, key=f"return/{payment.id}")
-        except Rejected as error:
-            if error.kind != "return_limit":  # The box office has taken them back already.
-                raise
+        checkout.take_back(payment)
     return orders
 
 

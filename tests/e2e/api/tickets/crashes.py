@@ -207,6 +207,14 @@ bazaar.confirm_basket(payment.basket, {"version": payment.version}, key=f"confir
 bazaar.return_basket(payment.basket)
 assert finish(payment.id) == ([], "voided")
 
+# The same, but the customer has sold the goods. The shop must learn that they were never paid.
+catalog.change_stock({"action": "list", "name": "Resold", "price": 5, "quantity": 1, "sellers": "owners"})
+payment = payments.get(checkout.start_checkout("mallory", {"Resold": 1}))
+payments.pay(payment.id, "lapsing")
+bazaar.confirm_basket(payment.basket, {"version": payment.version}, key=f"confirm/{payment.id}")
+bazaar.create_basket({"account": "mallory", "lines": [{"name": "Resold", "type": "sell", "quantity": 1}]})
+assert rejection(lambda: finish(payment.id))["index"] == 0
+
 # One tab empties the cart just as another one pays for it.
 page = checkout.start_checkout("eve", {"A": 1})
 assert finish(page)[1] == "captured"
