@@ -1,4 +1,4 @@
-//! Applies baskets, requests about baskets, and returns (ADR 0019).
+//! Applies baskets and requests about baskets (ADR 0019). `returns.rs` takes their goods back.
 //!
 //! A basket is a list of lines, each a buy or a sell, that are applied atomically. A *hold* is a basket that only
 //! reserves its units and prices. It can be changed until it is confirmed, is cancelled or expires.
@@ -15,15 +15,15 @@ use std::{
 use super::{
     AppliedState, Applier, Failure, Store, StoreError,
     holds::Hold,
-    rows::{self, BASKET, HOLD, LINE_COUNT, RETURNED},
+    rows::{self, BASKET, HOLD, LINE_COUNT},
 };
 use crate::{
-    AccountId, Cents, IdempotencyKey, Order, Outcome, Quantity, Rejection, Side, StockName, Timestamp,
+    AccountId, Cents, IdempotencyKey, Order, Quantity, Rejection, Side, StockName, Timestamp,
     basket::{Basket, BasketState, PricedLine, RejectedLines},
     feed::{EventType, OtherEvent, UnitChange},
     inventory::{Balances, Movement},
     limits::{BASKET_LINES_MAX, BASKET_LINES_USUAL},
-    operation::{Actor, BasketAction, BasketRequest, Line, NewBasket, Return, ReturnedLine},
+    operation::{Actor, BasketAction, BasketRequest, Line, NewBasket},
     order::Decision,
 };
 
@@ -35,7 +35,7 @@ const EXPIRED_LINES_MAX: usize = 512;
 type ChangedHold = (Vec<PricedLine>, Vec<Balances>);
 
 /// Evaluates a request's lines against copies of the balances, so that nothing changes unless all of them pass.
-struct Draft<'a> {
+pub(super) struct Draft<'a> {
     account: Option<&'a AccountId>,
     /// The balances after each accepted step.
     steps: Vec<Balances>,
@@ -44,17 +44,17 @@ struct Draft<'a> {
     last_steps: BTreeMap<StockName, usize>,
     /// The rejected lines, by index. The draft continues after a rejection, so that the client sees all failing lines
     /// at once. A rejected line has no effect on later lines.
-    rejected: Vec<(usize, Rejection)>,
+    pub(super) rejected: Vec<(usize, Rejection)>,
 }
 
 impl<'a> Draft<'a> {
-    fn new(account: Option<&'a AccountId>) -> Self {
+    pub(super) fn new(account: Option<&'a AccountId>) -> Self {
         Self { account, steps: Vec::new(), last_steps: BTreeMap::new(), rejected: Vec::new() }
     }
 
     /// Tries the line at `index`: calls `decide` with the balances of the stock `name` as earlier lines left them.
     /// Returns the new balances, or records the rejection and returns `None`.
-    fn step<S: Store>(
+    pub(super) fn step<S: Store>(
         &mut self,
         applier: &Applier<'_, S>,
         index: usize,
@@ -77,7 +77,7 @@ impl<'a> Draft<'a> {
     }
 
     /// Returns the balances after each step, or the rejected lines if there are any.
-    fn finish<E>(self) -> Result<Vec<Balances>, Failure<E>> {
+    pub(super) fn finish<E>(self) -> Result<Vec<Balances>, Failure<E>> {
         if self.rejected.is_empty() { Ok(self.steps) } else { Err(Failure::Lines(RejectedLines(self.rejected))) }
     }
 }
@@ -394,91 +394,6 @@ impl<S: Store> Applier<'_, S> {
         let steps = draft.finish::<S::Error>()?;
         if lines.len() > BASKET_LINES_MAX { Err(Rejection::TooManyLines.into()) } else { Ok((lines, steps)) }
     }
-
-    /// The units of order `number` returned so far. Orders are immutable, so this sum has a separate row.
-    fn returned(&self, number: u64) -> Result<u64, S::Error> {
-        Ok(self.row(&rows::numbered(RETURNED, number))?.unwrap_or(0))
-    }
-
-    /// Returns units of one buy. The return becomes a new sell order at the price of that buy.
-    pub(super) fn return_order(
-        &mut self,
-        key: &IdempotencyKey,
-        request: &Return,
-    ) -> Result<Decision, Failure<S::Error>> {
-        let bought = self.order(request.number)?.ok_or(Rejection::OrderNotFound)?;
-        check_owner(&request.actor, key, (&bought.key, bought.account.as_ref()), Rejection::OrderNotFound)?;
-        let quantity = returnable(&bought, self.returned(bought.number)?, request.quantity)?;
-        let before = self.balances(&bought.name, bought.account.as_ref())?.ok_or(Rejection::StockNotFound)?;
-        let (after, restock) = before.take_back(quantity, request.restock)?;
-        Ok(self.put_return(key, bought, quantity, after, restock)?)
-    }
-
-    /// Returns `lines` of a confirmed basket, all or none. Without `lines`, it returns whatever is left of the basket's
-    /// buys. Each returned line becomes one sell order.
-    fn return_basket(
-        &mut self,
-        key: &IdempotencyKey,
-        basket: &Basket,
-        lines: Option<&[ReturnedLine]>,
-        restock: bool,
-    ) -> Result<Decision, Failure<S::Error>> {
-        let first_order = basket.first_order.expect("a confirmed basket has orders");
-        let wanted: Vec<(usize, Option<Quantity>)> = match lines {
-            Some(lines) => lines.iter().map(|line| (line.index, Some(line.quantity))).collect(),
-            None => (0..basket.lines.len()).map(|index| (index, None)).collect(),
-        };
-        let mut draft = Draft::new(basket.account.as_ref());
-        let mut returns = Vec::new();
-        for (index, quantity) in wanted {
-            let bought = if index < basket.lines.len() { self.order(first_order + index as u64)? } else { None };
-            let Some(bought) = bought else {
-                draft.rejected.push((index, Rejection::OrderNotFound));
-                continue;
-            };
-            match returnable(&bought, self.returned(bought.number)?, quantity) {
-                Ok(quantity) => {
-                    draft.step(self, index, bought.name, |before| {
-                        let (after, restock) = before.take_back(quantity, restock)?;
-                        returns.push((bought, quantity, restock));
-                        Ok(after)
-                    })?;
-                }
-                // The client asked for whatever is left, so a line with nothing to return is skipped.
-                Err(_) if lines.is_none() => {}
-                Err(rejection) => draft.rejected.push((index, rejection)),
-            }
-        }
-        let steps = draft.finish::<S::Error>()?;
-        if steps.is_empty() {
-            return Err(Rejection::ReturnLimit { available: 0 }.into());
-        }
-        let first = self.state.totals.orders + 1;
-        let count = steps.len() as u64;
-        let mut total_cents = 0;
-        for ((bought, quantity, restock), after) in returns.into_iter().zip(steps) {
-            total_cents -= i128::from(bought.price.get()) * i128::from(quantity.get());
-            self.put_return(key, bought, quantity, after, restock)?;
-        }
-        Ok(Decision::Fresh(Outcome::Returned { first, count, total_cents }))
-    }
-
-    /// Stores an accepted return of the order `bought`: the balances `after` it, the new sum of returned units, and a
-    /// sell order at the original price.
-    fn put_return(
-        &mut self,
-        key: &IdempotencyKey,
-        bought: Order,
-        quantity: Quantity,
-        after: Balances,
-        restock: bool,
-    ) -> Result<Decision, S::Error> {
-        let Order { number, price, account, reference, .. } = bought;
-        self.put_balances(after, account.as_ref());
-        self.put_row(rows::numbered(RETURNED, number), &(self.returned(number)? + quantity.get()));
-        let order = self.next_order(key, &after.stock, Side::Sell, quantity);
-        Ok(self.put_order(&Order { price, account, reference, returns: Some(number), restock, ..order }))
-    }
 }
 
 /// Decides a request about a basket while the disks are too full for ordinary log entries.
@@ -573,17 +488,6 @@ fn keep(line: &Line, parts: &[Part], on_hand: &mut u64) -> Result<(), Rejection>
     Ok(())
 }
 
-/// Decides how many units of the order `bought` to return: the `wanted` quantity, or else all that are left. `returned`
-/// units were already returned. Rejects a sell, and a quantity above what is left.
-fn returnable(bought: &Order, returned: u64, wanted: Option<Quantity>) -> Result<Quantity, Rejection> {
-    if bought.side != Side::Buy {
-        return Err(Rejection::NotABuy);
-    }
-    let available = bought.quantity.get() - returned;
-    let quantity = wanted.or(Quantity::new(available).ok());
-    quantity.filter(|wanted| wanted.get() <= available).ok_or(Rejection::ReturnLimit { available })
-}
-
 /// Adds the `kept` units of a changed line to the `available` quantity in a rejection. Only the additional units were
 /// checked, but the client needs to know how many the whole line can have.
 fn with_kept(rejection: Rejection, kept: u64) -> Rejection {
@@ -609,7 +513,7 @@ fn check_sender(request: &BasketRequest, basket: &Basket) -> Result<(), Rejectio
 /// has the key and the account of the basket or order.
 ///
 /// A token bound to another account gets `not_found`, so that it cannot discover what exists.
-fn check_owner(
+pub(super) fn check_owner(
     actor: &Actor,
     key: &IdempotencyKey,
     owner: (&IdempotencyKey, Option<&AccountId>),

@@ -48,6 +48,7 @@
 mod baskets;
 pub mod holds;
 pub mod memory;
+mod returns;
 pub mod rows;
 
 use std::{collections::HashMap, fmt};
