@@ -40,14 +40,7 @@ x-order-environment: &order-environment
 x-order: &order
   <<: *process
   # The same command at every start. A replica with an empty data directory waits without a vote until it is added.
-  # deploy/compose/restore keeps the file 'restoring' in every volume until all of them have the new data.
-  command:
-    - sh
-    - -c
-    - |
-      [ -e restoring ] || exec bazaar-order-raft
-      echo "error: cannot start because a restore is not finished; see 'Restore a backup' in docs/guides/backup.md" >&2
-      exit 1
+  command: [bazaar-order-raft]
   healthcheck:
     test: [CMD, bazaar, ready, "http://127.0.0.1:16006"]
     interval: 5s
@@ -128,7 +121,7 @@ services:
       - order-3:/data/order-3
       # While this container exists, Docker deletes none of its volumes. So the orders never remain without the catalog.
       - catalog:/data/catalog
-      # Room to unpack a backup. It is deleted with the container.
+      # Room for a recovery. It is deleted with the container.
       - /var/tmp
 
 # 'docker compose down' keeps these. 'docker compose down --volumes' deletes them all, with every order, and the next start

@@ -58,18 +58,9 @@ spec:
           image: stock-bazaar
           imagePullPolicy: IfNotPresent
           # The same command at every start. A replica with an empty volume waits without a vote (ADR 0010).
-          command:
-            - sh
-            - -c
-            - |
-              [ -n "$RESTORING" ] || exec bazaar-order-raft
-              echo "error: cannot start because a restore is not finished; see 'Restore a backup' in docs/guides/backup.md" >&2
-              exit 1
+          command: [bazaar-order-raft]
           envFrom: [configMapRef: { name: environment }]
           env:
-            # deploy/kubernetes/restore keeps this ConfigMap until all volumes have the new data.
-            - name: RESTORING
-              valueFrom: { configMapKeyRef: { name: restoring, key: backup, optional: true } }
             - name: BAZAAR_ORDER_ID
               valueFrom: { fieldRef: { fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']" } }
             - { name: BAZAAR_ORDER_SERVICE, value: "[::]:16006" }

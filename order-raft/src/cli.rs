@@ -9,7 +9,7 @@ use bazaar_runtime::{
     link::isolation,
     process::{
         output,
-        start::{exit_code, main_with, read_cluster_config},
+        start::{exit_code, main_with},
     },
     security::tls::Identity,
     storage::data_dir::DataDir,
@@ -17,10 +17,7 @@ use bazaar_runtime::{
 use clap::Parser;
 
 use crate::{
-    backup::{
-        recover::recover,
-        restore::{digest_at, restore},
-    },
+    backup::recover::recover,
     raft::{
         data_dir::{DATA_FORMAT, DATA_KIND, has_lost_marker},
         log_store::stopped,
@@ -75,12 +72,8 @@ enum Job {
         limit: u64,
         data: PathBuf,
     },
-    /// For `bazaar restore`.
-    Restore { config: PathBuf, backup: PathBuf, data: PathBuf },
     /// For `bazaar recover`.
-    Recover { config: PathBuf, data: PathBuf, directories: Vec<PathBuf> },
-    /// For both, to compare the new cluster with the old one.
-    Digest { data: PathBuf, number: u64 },
+    Recover { backup: PathBuf, directories: Vec<PathBuf> },
 }
 
 impl Job {
@@ -90,13 +83,7 @@ impl Job {
             Self::ReadLog { after, limit, data } => {
                 serde_json::to_string(&stopped::read(&data, after, limit, stored_position)?)
             }
-            Self::Recover { config, data, directories } => {
-                serde_json::to_string(&recover(&directories, &data, &read_cluster_config(&config)?)?)
-            }
-            Self::Digest { data, number } => serde_json::to_string(&digest_at(&data, number)?),
-            Self::Restore { config, backup, data } => {
-                serde_json::to_string(&restore(&backup, &data, &read_cluster_config(&config)?)?)
-            }
+            Self::Recover { backup, directories } => serde_json::to_string(&recover(&directories, &backup)?),
         };
         output::print_line(result?);
         Ok(())

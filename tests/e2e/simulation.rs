@@ -39,6 +39,7 @@ fn all_rules_hold_in_the_first_seeds() {
         "repairs",
         "snapshots installed",
         "recoveries",
+        "restores",
         "checks without trades",
         "partial writes",
         "streamed items",

@@ -94,7 +94,7 @@ fn the_first_script_restores_the_execute_bits_that_an_archive_has_lost() -> Resu
         find . -type f -exec chmod a-x {} +
         bash scripts/test --help
         scripts/build/rocksdb --help
-        test -x scripts/cluster -a -x deploy/compose/restore -a ! -x scripts/README.md"#;
+        test -x scripts/cluster -a -x deploy/systemd/deploy -a ! -x scripts/README.md"#;
     bash(lines, &[&copy.path().to_string_lossy()], &[]).map(drop)
 }
 

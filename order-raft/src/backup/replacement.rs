@@ -6,7 +6,7 @@
 use std::{
     collections::BTreeMap,
     fs::{self, File},
-    io::{self, Read},
+    io::Read,
     path::Path,
     time::Duration,
 };
@@ -17,15 +17,11 @@ use bazaar_protocol::{
     config::{ClusterConfig, ReplicaConfig},
 };
 use bazaar_runtime::{Caller, backup::read_archive, offload};
-use bytes::{Buf, Bytes};
 use futures::{StreamExt, stream::FuturesUnordered};
 use serde::{Deserialize, Serialize, de::IgnoredAny};
-use tokio::{
-    sync::mpsc,
-    time::{sleep, timeout},
-};
+use tokio::time::{sleep, timeout};
 
-use super::restore::check_content;
+use super::{chunks, manifest::check_content};
 use crate::{
     raft::{data_dir::REPLACEMENT_DIRECTORY, log_store::LogBounds},
     snapshot_dir::SnapshotDir,
@@ -45,8 +41,6 @@ const HEALTH_TIMEOUT: Duration = Duration::from_secs(3);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3_600);
 /// The delay before retrying a replica that refused, while another replica has yet to respond.
 const ASK_AGAIN_AFTER: Duration = Duration::from_secs(5);
-const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
-const CHUNKS_WAITING_MAX: usize = 16;
 
 /// A corrupt replica's request for another replica's state, with the conditions that this state must meet.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -158,24 +152,11 @@ async fn request_state(server: &str, caller: &Caller, request: &StateRequest) ->
 }
 
 /// Downloads the state in `response`, while another thread unpacks and verifies it as the replacement.
-async fn receive(mut response: reqwest::Response, data: &Path, request: &StateRequest) -> Result<()> {
+async fn receive(response: reqwest::Response, data: &Path, request: &StateRequest) -> Result<()> {
     discard(data).await?;
-    let (sender, receiver) = mpsc::channel(CHUNKS_WAITING_MAX);
-    let receiving = async move {
-        while let Some(chunk) = timeout(CHUNK_TIMEOUT, response.chunk()).await.context("timeout")?? {
-            let is_wanted = sender.send(chunk).await.is_ok();
-            if !is_wanted {
-                break;
-            }
-        }
-        anyhow::Ok(())
-    };
     let data = data.to_owned();
     let request = request.clone();
-    let unpacking = offload(move || unpack(BodyReader { receiver, rest: Bytes::new() }, &data, &request));
-    let (received, unpacked) = tokio::join!(receiving, unpacking);
-    // A broken download also makes the unpacking fail, so report the download's error first.
-    received.and(unpacked)
+    chunks::consume(response.bytes_stream(), move |archive| unpack(archive, &data, &request)).await
 }
 
 /// Unpacks a received state into the draft directory, and verifies it. If it meets `request`, it becomes the
@@ -211,26 +192,10 @@ fn check_same_orders(draft: &SnapshotDir, data: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Lets a blocking thread read an HTTP response body, whose chunks an async task passes through a channel.
-struct BodyReader {
-    receiver: mpsc::Receiver<Bytes>,
-    /// The unread part of the current chunk.
-    rest: Bytes,
-}
-
-impl Read for BodyReader {
-    /// Blocks until data is available. Returns 0 (EOF) once the channel has closed.
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while self.rest.is_empty() {
-            let Some(chunk) = self.receiver.blocking_recv() else { return Ok(0) };
-            self.rest = chunk;
-        }
-        (&mut self.rest).reader().read(buffer)
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use std::io;
+
     use super::*;
 
     #[test]

@@ -1,30 +1,39 @@
-//! Tests restoring a cluster from a backup.
+//! Tests the two steps of a restore on one replica: the upload and the switch.
 
 use std::{
-    fs::{self, File},
+    fs,
     io::Read,
-    os::unix::fs::{MetadataExt as _, symlink},
     path::{Path, PathBuf},
 };
 
-use bazaar_protocol::config::ClusterConfig;
-use bazaar_runtime::backup::{Archive, Manifest, NullSink, Restored, read_archive};
+use bazaar_protocol::{
+    ErrorKind,
+    api::{
+        InitialMember,
+        restore::{RestorePlan, RestoreView, SwitchRequest, Upload},
+    },
+};
+use bazaar_runtime::{
+    backup::{Archive, Manifest, Reader},
+    storage::data_dir::DataDir,
+};
 use bazaar_shop::{
     Cents, Command, Listing, ListingChange, Quantity, Side, Trade,
     apply::{AppliedState, Applier},
     digest::Digest,
 };
 use openraft::RaftLogReader;
+use tempfile::TempDir;
 
-use super::restore::restore;
+use super::{manifest::describe, switch, upload};
 use crate::{
-    membership::{bootstrap::initial_members, identity::Identity},
+    membership::{bootstrap::planned_members, identity::Identity},
     raft::{
-        data_dir::{DATA_FORMAT, LOG_DIRECTORY},
+        data_dir::{DATA_FORMAT, DATA_KIND, LOG_DIRECTORY},
         log_store::{LogBounds, LogOwner, LogStore, test_entries::log_id},
         types::{RaftId, Vote},
     },
-    snapshot_dir::SnapshotDir,
+    snapshot_dir::{SnapshotDir, SnapshotFile},
     state_machine::{
         ReplicatedState,
         store::{Faults, LastApplied, Row, StateDb},
@@ -33,22 +42,11 @@ use crate::{
 
 const TERM: u64 = 7;
 const ORDERS: u64 = 30;
-const CONFIG: &str = r#"
-[[replica]]
-id = 1
-service = "127.0.0.1:1001"
-peers = "127.0.0.1:1002"
-admin = "127.0.0.1:1003"
-[[replica]]
-id = 2
-service = "127.0.0.1:1004"
-peers = "127.0.0.1:1005"
-admin = "127.0.0.1:1006"
-"#;
+const LAST_BASKET: u64 = 9_000;
 
-/// A backup, and the rows of the state from which it was taken.
+/// A backup, the rows of the state from which it was taken, and the data directory of replica 1 to restore it in.
 struct Backup {
-    directory: tempfile::TempDir,
+    directory: TempDir,
     manifest: Manifest,
     checkpoint: SnapshotDir,
     rows: Vec<Row>,
@@ -61,50 +59,47 @@ impl Backup {
         trade(&db);
         let checkpoint = SnapshotDir { path: directory.path().join("checkpoint") };
         db.checkpoint(&checkpoint.path).unwrap();
-        let totals = db.totals().unwrap();
-        assert_eq!((totals.orders, totals), (ORDERS, db.compute_totals().unwrap()));
-        let manifest = Manifest {
-            cluster_id: "old".into(),
-            replica: 3,
-            term: TERM,
-            index: ORDERS + 1,
-            orders: ORDERS,
-            digest: totals.digest.to_string(),
-            taken_unix_s: 0,
-            data_format: DATA_FORMAT,
-            files: checkpoint.files().unwrap(),
-        };
-        let rows = without_position(&db);
-        let backup = Self { directory, manifest, checkpoint, rows };
-        backup.write(&backup.manifest);
-        backup
-    }
-
-    fn file(&self) -> PathBuf {
-        self.directory.path().join("backup")
+        fs::create_dir(directory.path().join("data")).unwrap();
+        let manifest = describe(&checkpoint, "old", 3).unwrap();
+        Self { directory, manifest, checkpoint, rows: without_position(&db) }
     }
 
     fn data(&self) -> PathBuf {
-        self.directory.path().join("new").join("data")
+        self.directory.path().join("data")
     }
 
-    fn write(&self, manifest: &Manifest) {
+    fn bytes(&self, manifest: &Manifest) -> Vec<u8> {
         let mut bytes = Vec::new();
-        Archive::new(manifest, self.checkpoint.clone()).unwrap().read_to_end(&mut bytes).unwrap();
-        fs::write(self.file(), bytes).unwrap();
+        // A manifest may announce more than the files have.
+        let _ = Archive::new(manifest, self.checkpoint.clone()).unwrap().read_to_end(&mut bytes);
+        bytes
     }
 
-    fn restore(&self) -> anyhow::Result<Restored> {
-        restore(&self.file(), &self.data(), &config())
-    }
-
-    fn error(&self) -> String {
-        format!("{:#}", self.restore().unwrap_err())
+    /// Uploads the backup, and agrees to switch to it from the cluster `from`.
+    fn begin_switch(&self, from: Option<&str>) -> RestorePlan {
+        upload::receive(&self.data(), Reader::open(&self.bytes(&self.manifest)[..]).unwrap()).unwrap();
+        let plan = plan("restored-2", &upload::stored(&self.data()).unwrap());
+        switch::begin(&self.data(), from.map(Into::into), Some(plan.clone())).unwrap();
+        plan
     }
 }
 
-pub(super) fn config() -> ClusterConfig {
-    ClusterConfig::parse(CONFIG).unwrap()
+fn plan(cluster: &str, upload: &Upload) -> RestorePlan {
+    let member = |id, incarnation| InitialMember {
+        id,
+        incarnation,
+        service: format!("s{id}:1"),
+        peers: format!("p{id}:1"),
+        admin: format!("a{id}:1"),
+    };
+    let members = vec![member(1, upload.incarnation), member(2, 22)];
+    RestorePlan {
+        cluster_id: cluster.into(),
+        backup: upload.backup.clone(),
+        last_basket: LAST_BASKET,
+        members,
+        old_voters: [].into(),
+    }
 }
 
 fn trade(db: &StateDb) {
@@ -130,7 +125,7 @@ pub(super) fn without_position(db: &StateDb) -> Vec<Row> {
     let before = rows.len();
     rows.retain(|(key, _)| key != b"position");
     assert_eq!(rows.len(), before - 1);
-    // A restore skips basket ids on purpose.
+    // A switch skips basket ids on purpose.
     rows.retain(|(key, _)| key != b"last-basket");
     rows
 }
@@ -142,127 +137,151 @@ fn names_in(directory: &Path) -> Vec<String> {
     names
 }
 
+#[test]
+fn a_replica_switches_only_with_consent_and_with_its_own_upload() {
+    use ErrorKind::{InvalidRequest, MembershipConflict, WrongCluster};
+    let own = Upload { backup: "b".into(), incarnation: 11 };
+    let [other_backup, later_upload] =
+        [Upload { backup: "c".into(), ..own.clone() }, Upload { incarnation: 12, ..own.clone() }];
+    let new = Some("restored-2");
+    for (what, cluster, upload, planned, consent, peers, expected) in [
+        ("an empty replica", None, Some(&own), new, None, "p1:1", Ok(true)),
+        ("consent", Some("old"), Some(&own), new, Some("old"), "p1:1", Ok(true)),
+        ("no consent", Some("old"), Some(&own), new, None, "p1:1", Err(WrongCluster)),
+        ("consent for another cluster", Some("restored-1"), Some(&own), new, Some("old"), "p1:1", Err(WrongCluster)),
+        ("a wildcard", Some("old"), Some(&own), new, Some("unknown"), "p1:1", Err(WrongCluster)),
+        ("a retry", new, None, new, Some("old"), "p1:1", Ok(false)),
+        ("a later restore", Some("restored-3"), Some(&own), new, Some("restored-3"), "p1:1", Err(WrongCluster)),
+        ("a lost disk", None, None, new, None, "p1:1", Err(MembershipConflict)),
+        ("a lost disk and a second upload", None, Some(&later_upload), new, None, "p1:1", Err(MembershipConflict)),
+        ("a racing restore", None, Some(&other_backup), new, None, "p1:1", Err(MembershipConflict)),
+        ("another configuration", None, Some(&own), new, None, "elsewhere:1", Err(InvalidRequest)),
+        ("a path as the id", None, Some(&own), Some("restored-/../x"), None, "p1:1", Err(InvalidRequest)),
+        ("a replacement", Some("old"), None, None, Some("old"), "p1:1", Ok(true)),
+        ("a replacement without consent", Some("old"), None, None, None, "p1:1", Err(WrongCluster)),
+        ("a retried replacement", None, None, None, Some("old"), "p1:1", Ok(false)),
+    ] {
+        let view = RestoreView { id: 1, cluster_id: cluster.map(Into::into), upload: upload.cloned(), switched: None };
+        let request = SwitchRequest { plan: planned.map(|id| plan(id, &own)), discard_orders: consent.map(Into::into) };
+        assert_eq!(switch::check(&view, peers, &request).map_err(|error| error.kind), expected, "{what}");
+    }
+}
+
 #[tokio::test]
-async fn a_restored_replica_has_the_backups_state_and_an_empty_log_after_it() {
+async fn a_switched_replica_has_the_backups_state_and_an_empty_log_after_it() {
     let backup = Backup::take();
-    let restored = backup.restore().unwrap();
-    assert_eq!(restored.replicas, [1, 2]);
-    assert_eq!(names_in(&backup.data()), ["bootstrapped", "cluster-id", "replica-1", "replica-2"]);
-    let cluster_id = fs::read_to_string(backup.data().join("cluster-id")).unwrap();
-    assert_eq!(cluster_id.trim(), restored.cluster_id);
+    let root = backup.data();
+    Identity::establish(&root, 1, None).unwrap();
+    let plan = backup.begin_switch(None);
+    switch::finish(&root, 1).unwrap();
+    assert_eq!(names_in(&root), ["identity.json", "raft", "snapshots", "state", "switched.json", "synced"]);
+    let identity = Identity::establish(&root, 1, None).unwrap();
+    let id = RaftId { replica: 1, incarnation: plan.members[0].incarnation };
+    assert_eq!(
+        (identity.cluster_id.as_ref(), identity.raft_id(), identity.has_log),
+        (Some(&plan.cluster_id), id, true)
+    );
+
     let last = log_id(TERM, ORDERS + 1);
-    for replica in restored.replicas {
-        let root = backup.data().join(format!("replica-{replica}"));
-        let identity = Identity::establish(&root, replica, None).unwrap();
-        let id = RaftId::initial(replica);
-        assert_eq!((identity.cluster_id.as_ref(), identity.raft_id()), (Some(&restored.cluster_id), id));
-        assert_eq!((identity.starts, identity.has_log), (1, true));
+    let mut log = LogStore::open(&root.join(LOG_DIRECTORY), |fault| panic!("{fault}")).unwrap();
+    assert_eq!(log.bounds(), LogBounds { first: None, last: None, purged: Some(last) });
+    assert_eq!(log.owner().unwrap(), Some(LogOwner { cluster_id: plan.cluster_id, id }));
+    assert_eq!(log.read_vote().await.unwrap(), Some(Vote::new(TERM, id)));
 
-        let mut log = LogStore::open(&root.join(LOG_DIRECTORY), |fault| panic!("{fault}")).unwrap();
-        assert_eq!(log.bounds(), LogBounds { first: None, last: None, purged: Some(last) });
-        assert_eq!(log.owner().unwrap(), Some(LogOwner { cluster_id: restored.cluster_id.clone(), id }));
-        assert_eq!(log.read_vote().await.unwrap(), Some(Vote::new(TERM, id)));
+    let db = ReplicatedState::open(&root).unwrap().flush_db().unwrap();
+    assert_eq!((without_position(&db), db.load().unwrap().last_basket), (backup.rows, LAST_BASKET));
+    let position = db.position().unwrap();
+    assert_eq!((position.last_applied, *position.membership.log_id()), (Some(last), Some(last)));
+    let members = planned_members(&plan.members);
+    assert!(position.membership.nodes().map(|(id, member)| (*id, member.clone())).eq(members.clone()));
+    assert!(position.membership.membership().voter_ids().eq(members.into_keys()));
+}
 
-        let state = ReplicatedState::open(&root).unwrap();
-        assert_eq!(without_position(&state.flush_db().unwrap()), backup.rows);
-        let position = state.flush_db().unwrap().position().unwrap();
-        assert_eq!((position.last_applied, *position.membership.log_id()), (Some(last), Some(last)));
-        let members = initial_members(&config());
-        assert!(position.membership.nodes().map(|(id, member)| (*id, member.clone())).eq(members.clone()));
-        assert!(position.membership.membership().voter_ids().eq(members.into_keys()));
-        let checkpoints = names_in(&root.join("snapshots"));
-        assert_eq!(checkpoints.len(), 1);
-        let checkpoint = root.join("snapshots").join(&checkpoints[0]);
-        assert_eq!(StateDb::position_in(&checkpoint).unwrap(), position);
+#[test]
+fn an_interrupted_switch_continues_and_keeps_every_old_file() {
+    let old = ["CORRUPT", "corrupt-1", "events.jsonl", "identity.json", "raft", "snapshots", "state", "synced"];
+    // A directory in the place of a file makes a step fail: moving an old file, and then recording the result.
+    for obstacle in ["before-restored-2/state", "switched.json"] {
+        let backup = Backup::take();
+        let (root, aside) = (backup.data(), backup.data().join("before-restored-2"));
+        old.iter().for_each(|name| fs::write(root.join(name), name).unwrap());
+        backup.begin_switch(Some("old"));
+        drop(DataDir::open(&aside, DATA_KIND, DATA_FORMAT).unwrap());
+        fs::create_dir(root.join(obstacle)).unwrap();
+        switch::finish(&root, 1).unwrap_err();
+        fs::remove_dir(root.join(obstacle)).unwrap();
+        switch::finish(&root, 1).unwrap();
+        assert!(old.iter().all(|name| fs::read_to_string(aside.join(name)).unwrap() == *name), "{obstacle}");
+        assert_eq!(without_position(&ReplicatedState::open(&root).unwrap().flush_db().unwrap()), backup.rows);
+        let set_aside = switch::last(&root).unwrap().set_aside.unwrap();
+        assert_eq!((Path::new(&set_aside.directory), set_aside.orders), (aside.as_path(), None));
     }
 }
 
 #[test]
-fn each_restore_creates_a_new_cluster_id() {
+fn a_replica_does_not_stop_for_an_upload_that_has_become_corrupt() {
     let backup = Backup::take();
-    let first = backup.restore().unwrap().cluster_id;
-    fs::rename(backup.data(), backup.directory.path().join("first")).unwrap();
-    fs::create_dir(backup.data()).unwrap();
-    assert_ne!(backup.restore().unwrap().cluster_id, first);
-}
-
-/// The directory is not replaced, because it may be a mounted disk.
-#[test]
-fn a_restore_keeps_an_existing_empty_directory() {
-    let backup = Backup::take();
-    let disk = backup.directory.path().join("disk");
-    fs::create_dir_all(disk.join("lost+found")).unwrap();
-    let before = fs::metadata(&disk).unwrap().ino();
-    fs::create_dir_all(backup.data().parent().unwrap()).unwrap();
-    symlink(&disk, backup.data()).unwrap();
-    backup.restore().unwrap();
-    assert_eq!(fs::metadata(&disk).unwrap().ino(), before);
-    assert_eq!(names_in(&disk), ["bootstrapped", "cluster-id", "lost+found", "replica-1", "replica-2"]);
+    let root = backup.data();
+    upload::receive(&root, Reader::open(&backup.bytes(&backup.manifest)[..]).unwrap()).unwrap();
+    let plan = plan("restored-2", &upload::stored(&root).unwrap());
+    let table = names_in(&upload::state(&root)).into_iter().find(|name| name.ends_with(".sst")).unwrap();
+    fs::write(upload::state(&root).join(table), "short").unwrap();
+    let error = switch::begin(&root, Some("old".into()), Some(plan)).unwrap_err();
+    assert_eq!((error.to_string().as_str(), names_in(&root).len()), ("its upload has become corrupt", 0));
 }
 
 #[test]
-fn a_failed_restore_changes_nothing() {
-    let backup = Backup::take();
-    fs::create_dir_all(backup.data().join("lost+found")).unwrap();
-    fs::write(backup.file(), "letters").unwrap();
-    assert!(backup.error().contains("not a bazaar backup"), "{}", backup.error());
-    assert_eq!(names_in(&backup.data()), ["lost+found"]);
-    File::create(backup.file()).unwrap().set_len(1 << 43).unwrap();
-    assert!(backup.error().contains(&format!(" to {}", backup.data().display())), "{}", backup.error());
-    assert_eq!(names_in(&backup.data()), ["lost+found"]);
+fn a_replica_whose_upload_is_deleted_during_a_switch_can_still_start() {
+    for has_begun in [false, true] {
+        let backup = Backup::take();
+        let (root, aside) = (backup.data(), backup.data().join("before-restored-2"));
+        fs::write(root.join("identity.json"), "old").unwrap();
+        backup.begin_switch(Some("old"));
+        if has_begun {
+            drop(DataDir::open(&aside, DATA_KIND, DATA_FORMAT).unwrap());
+        }
+        fs::remove_dir_all(upload::directory(&root)).unwrap();
+        switch::finish(&root, 1).unwrap();
+        assert_eq!(switch::last(&root).map(|switched| switched.plan), has_begun.then_some(None));
+        assert_eq!([&root, &aside].map(|it| it.join("identity.json").exists()), [!has_begun, has_begun]);
+        if has_begun {
+            assert_eq!(Identity::establish(&root, 1, None).unwrap().cluster_id, None, "it counts as empty");
+        }
+    }
 }
 
 #[test]
-fn a_restore_needs_an_empty_directory() {
+fn an_empty_replica_that_joins_a_cluster_before_its_restart_does_not_switch() {
     let backup = Backup::take();
-    fs::create_dir_all(backup.data()).unwrap();
-    fs::write(backup.data().join("letters.txt"), "private").unwrap();
-    assert!(backup.error().contains("is not empty"), "{}", backup.error());
-    assert_eq!(names_in(&backup.data()), ["letters.txt"]);
-    fs::remove_dir_all(backup.data()).unwrap();
-    fs::write(backup.data(), "a file").unwrap();
-    assert!(backup.error().contains("cannot use the directory"), "{}", backup.error());
+    let mut identity = Identity::establish(&backup.data(), 1, None).unwrap();
+    backup.begin_switch(None);
+    identity.join(&backup.data(), "from-init".into()).unwrap();
+    switch::finish(&backup.data(), 1).unwrap();
+    assert_eq!((Identity::peek(&backup.data()), switch::last(&backup.data())), (Some(identity), None));
 }
 
 #[test]
-fn an_interrupted_restore_must_be_deleted_first() {
+fn a_corrupt_forged_too_new_or_too_large_backup_is_refused_and_leaves_nothing_behind() {
     let backup = Backup::take();
-    let partial = backup.data().join("restore.partial");
-    fs::create_dir_all(&partial).unwrap();
-    assert!(backup.error().contains("restore.partial exists"), "{}", backup.error());
-    fs::remove_dir(&partial).unwrap();
-    backup.restore().unwrap();
-}
-
-#[test]
-fn a_corrupt_backup_leaves_nothing_behind() {
-    let backup = Backup::take();
-    let whole = fs::read(backup.file()).unwrap();
-    read_archive(&whole[..], &mut NullSink).unwrap();
+    let whole = backup.bytes(&backup.manifest);
     let mut flipped = whole.clone();
     flipped[whole.len() / 2] ^= 1;
-    for (bytes, word) in
-        [(&whole[..whole.len() - 1], "truncated"), (&flipped, "corrupt"), (b"letters", "not a bazaar backup")]
-    {
-        fs::write(backup.file(), bytes).unwrap();
-        assert!(backup.error().contains(word), "{}", backup.error());
-        assert_eq!(names_in(backup.data().parent().unwrap()), Vec::<String>::new());
-    }
-}
-
-#[test]
-fn a_manifest_that_does_not_match_the_files_is_rejected() {
-    let backup = Backup::take();
-    let wrong = [
-        (Manifest { orders: ORDERS + 1, ..backup.manifest.clone() }, "it has 30 orders"),
-        (Manifest { digest: Digest::default().to_string(), ..backup.manifest.clone() }, "it has 30 orders"),
-        (Manifest { index: ORDERS, ..backup.manifest.clone() }, "it ends at log index 31"),
-        (Manifest { data_format: DATA_FORMAT + 1, ..backup.manifest.clone() }, "its data format is"),
-    ];
-    for (manifest, word) in wrong {
-        backup.write(&manifest);
-        assert!(backup.error().contains(word), "{}", backup.error());
-        assert!(!backup.data().exists());
+    let with = |manifest| backup.bytes(&manifest);
+    let intact = || backup.manifest.clone();
+    let huge = |name: &str| SnapshotFile { name: name.into(), bytes: u64::MAX, crc32: 0 };
+    for (bytes, reason) in [
+        (whole[..whole.len() - 1].to_vec(), "truncated"),
+        (flipped, "corrupt"),
+        (with(Manifest { orders: ORDERS + 1, ..intact() }), "it has 30 orders"),
+        (with(Manifest { digest: Digest::default().to_string(), ..intact() }), "it has 30 orders"),
+        (with(Manifest { index: ORDERS, ..intact() }), "it ends at log index 31"),
+        (with(Manifest { data_format: DATA_FORMAT + 1, ..intact() }), "its data format is"),
+        (with(Manifest { files: Vec::new(), ..intact() }), "cannot read"),
+        (with(Manifest { files: vec![huge("a"), huge("b")], ..intact() }), "not enough free space"),
+    ] {
+        let error = upload::receive(&backup.data(), Reader::open(&bytes[..]).unwrap()).unwrap_err();
+        assert!(format!("{error:#}").contains(reason), "expected '{reason}': {error:#}");
+        assert_eq!(names_in(&backup.data()), Vec::<String>::new(), "{reason}");
     }
 }
 

@@ -27,7 +27,7 @@ use tokio::{sync::Mutex, task::spawn_blocking};
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::{router::OpenApiRouter, routes};
 
-use super::{admin_state::Admin, outline::Outline};
+use super::{admin_state::Admin, outline::Outline, restore::Restorer};
 use crate::{
     http::{LEADER_ERRORS, backup, gauges, service::health_routes},
     membership::joining,
@@ -48,7 +48,7 @@ type Shared = State<Arc<Admin>>;
 
 /// Builds the routes of the admin listener. With TLS, each group admits only the kinds of processes that need it.
 /// Changes also pass the admin token check.
-pub fn routes(admin: Admin, tls: &Tls, auth: &Auth) -> Routes {
+pub fn routes(admin: Admin, restorer: &Arc<Restorer>, tls: &Tls, auth: &Auth) -> Routes {
     let admin = Arc::new(admin);
     let changes = OpenApiRouter::default()
         .routes(routes!(snapshot))
@@ -74,6 +74,8 @@ pub fn routes(admin: Admin, tls: &Tls, auth: &Auth) -> Routes {
     let replicas = tls.only(|who| matches!(who, Identity::Replica(_)), replicas);
     let routes = changes.merge(dashboard).merge(operator).merge(replicas).with_state(Arc::clone(&admin));
     let routes = routes.merge(backup::state_route(Some(backup::Source::of(&admin)), tls).into());
+    let cluster_id = admin.node.cluster_id().to_owned();
+    let routes = routes.merge(restorer.routes(move || Some(cluster_id.clone()), tls, auth).into());
     let routes = routes.merge(health_routes(Arc::clone(&admin.node)));
     let routes = routes.merge(liveness_and_metrics(move || gauges::update(&admin)));
     let about = "The state of this replica, snapshots, backups, leadership transfers and membership changes. The state \

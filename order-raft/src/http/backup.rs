@@ -3,10 +3,10 @@
 use std::{
     io::{self, Read},
     sync::Arc,
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    time::Duration,
 };
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use axum::{
     Router,
     body::Body,
@@ -18,7 +18,7 @@ use axum::{
 use bazaar_protocol::{ErrorKind, ReplicaId};
 use bazaar_runtime::{
     ApiFailure, Json, Tls,
-    backup::{Archive, Manifest},
+    backup::{Archive, MEDIA_TYPE},
     offload,
     security::{audit::Requester, tls::Identity},
 };
@@ -28,18 +28,15 @@ use tokio::{sync::mpsc, task::spawn_blocking, time::timeout};
 use utoipa::ToSchema;
 
 use crate::{
-    backup::replacement::{STATE_PATH, StateRequest},
-    http::{LEADER_ERRORS, admin_state::Admin},
-    raft::data_dir::DATA_FORMAT,
-    snapshot_dir::SnapshotDir,
-    state_machine::{
-        self,
-        snapshot::TemporaryCheckpoint,
-        store::{LastApplied, StateDb},
+    backup::{
+        manifest::describe,
+        replacement::{STATE_PATH, StateRequest},
     },
+    http::{LEADER_ERRORS, admin_state::Admin},
+    snapshot_dir::SnapshotDir,
+    state_machine::{self, snapshot::TemporaryCheckpoint, store::StateDb},
 };
 
-const MEDIA_TYPE: &str = "application/vnd.bazaar.backup";
 const REQUEST_BYTES_MAX: usize = 1024;
 pub(super) const CHUNK_BYTES: u64 = 256 * 1024;
 /// The maximum number of chunks buffered for the client.
@@ -80,10 +77,11 @@ struct BackupFile(String);
 /// Take a backup
 ///
 /// The backup contains everything that was acknowledged before the request. A follower asks the leader how far that is,
-/// and returns `overloaded` if it does not catch up in time. Use `bazaar backup`, which verifies the backup. The format
-/// is described in `common/runtime/src/backup/mod.rs`.
+/// and returns `overloaded` if it does not catch up in time. Use `bazaar backup`, which verifies the backup. It is a tar
+/// archive, described in `common/runtime/src/backup/mod.rs`.
+// This is a `POST`, because any web page can make a browser send a `GET`.
 #[utoipa::path(
-    get, path = "/admin/backup", operation_id = "get_backup", tag = "operations",
+    post, path = "/admin/backup", operation_id = "take_backup", tag = "operations",
     responses((status = 200, description = "The backup.", body = inline(BackupFile), content_type = MEDIA_TYPE)),
     extensions(("x-errors" = json!([LEADER_ERRORS, ErrorKind::Overloaded]))),
 )]
@@ -155,32 +153,10 @@ fn prepare(source: &Source) -> Result<Outgoing, ApiFailure> {
         source.state.note_old_corruption(corruption.clone());
         return Err(failed(&corruption.into()));
     }
-    let manifest = manifest_of(source, &checkpoint.dir).map_err(|error| failed(&error))?;
+    let manifest = describe(&checkpoint.dir, &source.cluster_id, source.replica).map_err(|error| failed(&error))?;
     tracing::info!(index = manifest.index, orders = manifest.orders, "sending a backup");
     let archive = Archive::new(&manifest, checkpoint.dir.clone()).map_err(|error| failed(&error.into()))?;
     Ok(Outgoing { archive, checkpoint })
-}
-
-/// Builds the manifest of a backup. It reads the position and the totals from the checkpoint, because the replica may
-/// have applied more entries since.
-fn manifest_of(source: &Source, checkpoint: &SnapshotDir) -> Result<Manifest> {
-    let db = StateDb::open_read_only(&checkpoint.path)?;
-    let LastApplied { last_applied, .. } = db.position()?;
-    let totals = db.totals()?;
-    drop(db);
-    let last_applied = last_applied.context("the checkpoint has no log position")?;
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    Ok(Manifest {
-        cluster_id: source.cluster_id.clone(),
-        replica: source.replica,
-        term: last_applied.leader_id.term,
-        index: last_applied.index,
-        orders: totals.orders,
-        digest: totals.digest.to_string(),
-        taken_unix_s: now.as_secs(),
-        data_format: DATA_FORMAT,
-        files: checkpoint.files().context("cannot read the checkpoint")?,
-    })
 }
 
 /// Sends the backup in chunks. An error closes the connection. If the client stalls, the backup ends without its

@@ -6,7 +6,7 @@
 //! - The **service listener** ([`service`]) accepts trades and reads. Frontends and the catalog open persistent links
 //!   to it (`links.rs`). Trades and order reads are also available as plain JSON requests.
 //! - The **admin listener** ([`admin`]) shows Raft's state and the metrics (`gauges.rs`), sends backups (`backup.rs`),
-//!   and accepts operator commands, such as membership changes.
+//!   restores them ([`restore`]), and accepts operator commands, such as membership changes.
 //!
 //! The handlers parse a request, authorise the caller, and leave the decisions to [`crate::node`].
 //!
@@ -32,6 +32,7 @@ pub(crate) mod backup;
 mod gauges;
 mod links;
 mod outline;
+pub mod restore;
 pub mod service;
 mod submit;
 #[cfg(test)]

@@ -158,7 +158,7 @@ async fn a_state_of_many_chunks_arrives_whole_as_a_backup_and_for_a_repair() {
     let has_all_rows = |path: &std::path::Path| StateDb::open_read_only(path).unwrap().dump().unwrap() == rows;
     let caller = Caller::new();
 
-    let backup = caller.get(url(&cluster, "/admin/backup")).send().await.unwrap().bytes().await.unwrap();
+    let backup = caller.post(url(&cluster, "/admin/backup")).send().await.unwrap().bytes().await.unwrap();
     assert!(backup.len() as u64 > (CHUNKS_WAITING_MAX as u64 + 1) * CHUNK_BYTES, "only {} bytes", backup.len());
     let unpacked = tempfile::tempdir().unwrap();
     read_archive(&backup[..], &mut SnapshotDir { path: unpacked.path().into() }).unwrap();

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, io};
 
 use bazaar_protocol::{
     ApiError, ErrorKind,
-    api::{BootstrapPlan, BootstrapStep, BootstrapView},
+    api::{BootstrapPlan, BootstrapStep, BootstrapView, InitialMember},
     config::ClusterConfig,
 };
 use openraft::{
@@ -84,7 +84,6 @@ pub(crate) fn view(identity: &Identity, claims: &ClusterClaims) -> BootstrapView
 
 /// Writes the first log entry of a new cluster, which lists its members, unless the log is already initialised. Returns
 /// whether the cluster is still new: this replica is one of the first members, and has no entry from any leader yet.
-/// That is also true at the first start after a restore.
 ///
 /// All members write the same entry, so it does not matter which one leads first. openraft's `initialize` writes it too,
 /// but would start an election on every replica.
@@ -99,14 +98,13 @@ pub(crate) async fn begin_log(log: &mut LogStore, identity: &Identity, config: &
         log.append([Entry { log_id, payload: EntryPayload::Membership(membership) }], IOFlushed::noop()).await?;
         log.flushed().await?;
     }
-    // A restored log does not start at index 0, so there only the first start shows that the cluster is new.
-    Ok(identity.starts == 1 || log.bounds().last.is_some_and(|last| last.index == 0))
+    Ok(log.bounds().last.is_some_and(|last| last.index == 0))
 }
 
 /// The members for the first entry of this replica's log. `None` if the replica joined an existing cluster, because the
-/// leader then sends it the log.
+/// leader then sends it the log, or if it was restored, because its state then has the members.
 fn first_members(identity: &Identity, config: &ClusterConfig) -> Option<BTreeMap<RaftId, Member>> {
-    // With `--bootstrap` or after a restore there is no plan. All members derive the same ids from the configuration.
+    // With `--bootstrap` there is no plan. All members derive the same ids from the configuration.
     if identity.raft_id() == RaftId::initial(identity.replica_id) {
         return Some(initial_members(config));
     }
@@ -115,17 +113,22 @@ fn first_members(identity: &Identity, config: &ClusterConfig) -> Option<BTreeMap
     if identity.cluster_id.as_ref() != Some(&plan.cluster_id) {
         return None;
     }
-    let member = |member: &bazaar_protocol::api::InitialMember| {
+    Some(planned_members(&plan.members))
+}
+
+/// Converts the members in the plan of a bootstrap or a restore.
+pub(crate) fn planned_members(members: &[InitialMember]) -> BTreeMap<RaftId, Member> {
+    let member = |member: &InitialMember| {
         let id = RaftId { replica: member.id, incarnation: member.incarnation };
         let peers = member.peers.clone();
         let service = member.service.clone();
         let admin = member.admin.clone();
         (id, Member { peers, service, admin })
     };
-    Some(plan.members.iter().map(member).collect())
+    members.iter().map(member).collect()
 }
 
-/// The members of a cluster that is started with `--bootstrap` or from a backup.
+/// The members of a cluster that is started with `--bootstrap`.
 pub(crate) fn initial_members(config: &ClusterConfig) -> BTreeMap<RaftId, Member> {
     let member = |replica: &bazaar_protocol::config::ReplicaConfig| Member {
         peers: replica.peers.to_string(),
@@ -137,8 +140,6 @@ pub(crate) fn initial_members(config: &ClusterConfig) -> BTreeMap<RaftId, Member
 
 #[cfg(test)]
 mod tests {
-    use bazaar_protocol::api::InitialMember;
-
     use super::*;
 
     fn plan(cluster: &str, incarnations: [u64; 3]) -> BootstrapPlan {

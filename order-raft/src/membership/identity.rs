@@ -1,14 +1,10 @@
 //! The identity of a replica, stored in its data directory.
 
-use std::{fs, path::Path, time::SystemTime};
+use std::{fs, path::Path};
 
 use anyhow::{Context, Result, bail, ensure};
-use bazaar_protocol::{
-    ReplicaId,
-    api::{BootstrapPlan, RESTORED_CLUSTER},
-};
+use bazaar_protocol::{ReplicaId, api::BootstrapPlan};
 use bazaar_runtime::storage::data_dir::write_durably;
-use bazaar_shop::Timestamp;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -104,12 +100,12 @@ impl Identity {
     }
 
     /// Durably creates the identity of a replica that was restored from a backup and has a log.
-    pub fn create_restored(data: &Path, replica_id: ReplicaId, cluster_id: String) -> Result<Self> {
+    pub fn create_restored(data: &Path, id: RaftId, cluster_id: String) -> Result<Self> {
         let cluster_id = Some(cluster_id);
         let identity = Self {
             cluster_id,
-            replica_id,
-            incarnation: 0,
+            replica_id: id.replica,
+            incarnation: id.incarnation,
             starts: 0,
             has_log: true,
             bootstrap_plan: None,
@@ -196,18 +192,10 @@ impl Identity {
     }
 }
 
-/// A random 48-bit incarnation. It is never 0, which is reserved for members that were started with `--bootstrap` or
-/// restored from a backup.
-fn new_incarnation() -> u64 {
+/// A random 48-bit incarnation. It is never 0, which is reserved for members that were started with `--bootstrap`.
+pub(crate) fn new_incarnation() -> u64 {
     let (random, _) = Uuid::new_v4().as_u64_pair();
     (random >> 16).max(1)
-}
-
-/// A unique id for a cluster that is restored from a backup. Later restores get greater ids, so that no frontend
-/// reverts to an earlier one.
-pub fn new_cluster_id() -> String {
-    let (_, random) = Uuid::new_v4().as_u64_pair();
-    format!("{RESTORED_CLUSTER}{:011x}{:05x}", Timestamp::of(SystemTime::now()).millis(), random & 0xf_ffff)
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail};
-use bazaar_protocol::{config::ClusterConfig, status::events::EventDetails};
+use bazaar_protocol::{api::is_restored_after, config::ClusterConfig, status::events::EventDetails};
 use bazaar_runtime::{Clock, Tls, storage::data_dir::CLUSTER_ID_FILE};
 use openraft::{Config, SnapshotPolicy, async_runtime::watch::WatchReceiver};
 use parking_lot::Mutex;
@@ -222,9 +222,10 @@ fn check_members_configured(
     data: &Path,
 ) -> Result<()> {
     // Two clusters on one host differ only in their ports. So all ports may change at once only if something else shows
-    // that this is the right directory: `bazaar cluster` keeps its cluster id beside it.
+    // that this is the right directory: `bazaar cluster` keeps the id of its first cluster beside it.
     let noted = std::fs::read_to_string(data.with_file_name(CLUSTER_ID_FILE));
-    let members: Vec<String> = if noted.is_ok_and(|id| identity.cluster_id.as_deref() == Some(id.trim())) {
+    let own = identity.cluster_id.as_deref().unwrap_or_default();
+    let members: Vec<String> = if noted.is_ok_and(|first| own == first.trim() || is_restored_after(own, first.trim())) {
         let position = state.summary().position;
         position.membership.nodes().map(|(id, stored)| peers.ports.apply(*id, stored).peers.clone()).collect()
     } else {

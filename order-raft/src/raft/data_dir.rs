@@ -10,6 +10,8 @@
 //! | `events.jsonl` | the newest events |
 //! | `CORRUPT`, `CORRUPT_STATE`, `DIVERGED` | why the log, the state, or both must not be used |
 //! | `replacement/`, `corrupt-N/` | the state of another replica for a repair, and the files that repairs have set aside |
+//! | `upload/` | a backup that is waiting to be restored |
+//! | `switching.json`, `switched.json`, `before-*/` | a restore in progress, the last one, and the files from before each |
 
 use std::{
     fs, io,
@@ -31,6 +33,8 @@ pub const DATA_FORMAT: u32 = 11;
 
 /// The file that says which replica of which cluster owns the data directory.
 pub(crate) const IDENTITY_FILE: &str = "identity.json";
+/// The file with the newest events.
+pub(crate) const EVENTS_FILE: &str = "events.jsonl";
 /// The directory of the Raft log. It is created after the identity.
 pub(crate) const LOG_DIRECTORY: &str = "raft";
 /// The directory with a state that is ready to replace a corrupt one. It gets this name only when it is complete,
@@ -73,6 +77,16 @@ impl Part {
             Self::State => "CORRUPT_STATE",
         }
     }
+}
+
+/// The paths of everything in the data directory `data` that belongs to its current cluster, whether it exists or not.
+pub(crate) fn files_of_the_cluster(data: &Path) -> impl Iterator<Item = PathBuf> {
+    let parts =
+        [Part::Log, Part::State].into_iter().flat_map(|it| it.files().iter().copied().chain([it.reason_file()]));
+    parts
+        .chain([DIVERGED_FILE, REPLACEMENT_DIRECTORY, EVENTS_FILE])
+        .map(|name| data.join(name))
+        .chain(copy_directories(data))
 }
 
 /// Whether the directory has the files of a replica, but its marker file `BAZAAR` is missing or corrupt.

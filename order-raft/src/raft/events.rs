@@ -23,9 +23,8 @@ use bazaar_protocol::{
 use bazaar_runtime::storage::data_dir::write_durably;
 use parking_lot::Mutex;
 
-use crate::raft::status::ReplicaStatus;
+use crate::raft::{data_dir::EVENTS_FILE, status::ReplicaStatus};
 
-const FILE: &str = "events.jsonl";
 /// The number of events that are kept in memory.
 const EVENTS_MAX: usize = 1_000;
 /// When the file reaches this many lines, it is rewritten with only the newest [`EVENTS_MAX`] events.
@@ -55,7 +54,7 @@ impl Events {
     /// Reads the events of earlier runs from a replica's data directory, and appends new ones there. Skips a line that
     /// a crash left incomplete.
     pub fn open(data: &Path) -> Self {
-        let path = data.join(FILE);
+        let path = data.join(EVENTS_FILE);
         let ring = read(&path).unwrap_or_else(|error| {
             tracing::warn!(%error, path = %path.display(), "cannot read events from earlier runs");
             VecDeque::new()
@@ -247,7 +246,7 @@ mod tests {
     }
 
     fn wait_for_lines(directory: &std::path::Path, holds: impl Fn(usize) -> bool) {
-        wait_until(|| holds(fs::read_to_string(directory.join(FILE)).unwrap_or_default().lines().count()));
+        wait_until(|| holds(fs::read_to_string(directory.join(EVENTS_FILE)).unwrap_or_default().lines().count()));
     }
 
     #[test]
@@ -277,9 +276,9 @@ mod tests {
         events.note(3, EventDetails::Elected);
         wait_for_lines(directory.path(), |lines| lines == 1);
         close(events);
-        let mut torn = fs::read(directory.path().join(FILE)).unwrap();
+        let mut torn = fs::read(directory.path().join(EVENTS_FILE)).unwrap();
         torn.extend_from_slice(b"{\"unix_ms\":17");
-        fs::write(directory.path().join(FILE), torn).unwrap();
+        fs::write(directory.path().join(EVENTS_FILE), torn).unwrap();
         let events = Events::open(directory.path());
         assert_eq!(events.all().len(), 1);
         events.note(4, EventDetails::Stopping);
@@ -291,7 +290,7 @@ mod tests {
     fn events_of_earlier_versions_are_kept() {
         let directory = tempfile::tempdir().unwrap();
         let earlier = "{\"unix_ms\":17,\"term\":3,\"kind\":\"election\",\"what\":\"elected leader\"}\n";
-        fs::write(directory.path().join(FILE), earlier).unwrap();
+        fs::write(directory.path().join(EVENTS_FILE), earlier).unwrap();
         let events = Events::open(directory.path());
         events.note(4, EventDetails::Elected);
         close(events);
@@ -302,7 +301,7 @@ mod tests {
     #[test]
     fn events_that_could_not_be_written_follow_with_the_next_one() {
         let directory = tempfile::tempdir().unwrap();
-        let file = directory.path().join(FILE);
+        let file = directory.path().join(EVENTS_FILE);
         // Occupy the file's path, so that both reads and writes fail.
         fs::create_dir(&file).unwrap();
         let events = Events::open(directory.path());

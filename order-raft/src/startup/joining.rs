@@ -26,6 +26,7 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
+    http::restore::Restorer,
     membership::{
         bootstrap::{self, Action},
         claims::ClusterClaims,
@@ -55,6 +56,7 @@ pub async fn wait(
     listeners: &Listeners,
     tls: &Tls,
     auth: &Auth,
+    restorer: &Arc<Restorer>,
     identity: Identity,
     data: PathBuf,
     shutdown: &CancellationToken,
@@ -79,7 +81,9 @@ pub async fn wait(
         .only(|who| matches!(who, ProcessIdentity::Replica(_)), join)
         .merge(tls.only(|who| who == ProcessIdentity::Operator, bootstrap))
         .with_state(Arc::clone(&waiting));
-    let admin = health.clone().merge(joining);
+    let shared = Arc::clone(&waiting);
+    let restore = restorer.routes(move || shared.identity.lock().cluster_id.clone(), tls, auth);
+    let admin = health.clone().merge(joining).merge(restore);
     let refuse = get(refuse_link).with_state(Arc::clone(&waiting));
     let links = [ClientHello::PATH, CatalogHello::PATH, PeerHello::PATH];
     let service = links.into_iter().fold(health, |routes, path| routes.route(path, refuse.clone()));

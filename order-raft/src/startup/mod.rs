@@ -6,8 +6,8 @@
 //!
 //! [`run`] goes through these steps:
 //!
-//! 1. It locks the data directory, and reads the identity. With a new directory, the replica waits in [`joining`] until
-//!    it becomes a member of a cluster.
+//! 1. It locks the data directory, finishes a restore that it has agreed to, and reads the identity. With a new
+//!    directory, the replica waits in [`joining`] until it becomes a member of a cluster.
 //! 2. It opens the log. If that is corrupt, `repair.rs` waits until a leader confirms that a quorum works without this
 //!    replica. Then it sets the log aside, and the replica rejoins under a new Raft id.
 //! 3. It opens the state. If that is corrupt, `repair.rs` fetches another replica's state.

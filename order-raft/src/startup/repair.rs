@@ -34,7 +34,7 @@ use bazaar_protocol::{
     status::events::EventDetails,
 };
 use bazaar_runtime::{
-    ApiFailure, JsonResponse, Tls,
+    ApiFailure, Auth, JsonResponse, Tls,
     http::probes::liveness_and_metrics,
     offload,
     process::start::{exit_now, restart_now},
@@ -47,9 +47,12 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     backup::replacement::{self, StateRequest},
-    http::backup::{Source, state_route},
+    http::{
+        backup::{Source, state_route},
+        restore::Restorer,
+    },
     membership::{
-        identity::Identity,
+        identity::{Identity, new_incarnation},
         joining::{ASK_EVERY, ask_leader},
     },
     metrics,
@@ -132,6 +135,8 @@ pub(crate) struct Corrupt<'a> {
     pub(crate) data: &'a Path,
     pub(crate) config: &'a ClusterConfig,
     pub(crate) tls: &'a Tls,
+    pub(crate) auth: &'a Auth,
+    pub(crate) restorer: &'a Arc<Restorer>,
     pub(crate) listeners: &'a Listeners,
     pub(crate) shutdown: &'a CancellationToken,
 }
@@ -150,6 +155,8 @@ impl Corrupt<'_> {
             free_copy_directory(data).ok().and_then(|directory| cluster_of(&directory)).or_else(|| cluster_of(data));
         let source =
             state.clone().zip(own_cluster.clone()).map(|(state, cluster_id)| Source { state, cluster_id, replica: id });
+        // A restore needs consent for this data too. If its cluster is unreadable, make up an id that fits nothing else.
+        let consent_id = own_cluster.clone().unwrap_or_else(|| format!("unknown-{:x}", new_incarnation()));
         let caller = self.tls.caller();
         let attempt = async || {
             let directory = free_copy_directory(data)?;
@@ -162,7 +169,7 @@ impl Corrupt<'_> {
             }
             set_aside(data, &directory, &parts, fault, || Identity::create_rejoining(data, id, cluster_id))
         };
-        self.repeat(fault, source, attempt).await
+        self.repeat(fault, consent_id, source, attempt).await
     }
 
     /// Repairs a corrupt state. Fetches another replica's state, or else rebuilds one from this replica's own files,
@@ -186,14 +193,16 @@ impl Corrupt<'_> {
             }
             set_aside(data, &directory, &[Part::State], fault, || replacement::install(data))
         };
-        self.repeat(fault, None, attempt).await
+        self.repeat(fault, cluster_id.to_owned(), None, attempt).await
     }
 
     /// Retries `attempt` until it succeeds or the replica shuts down. Meanwhile all listeners report `fault` and the
-    /// last error, and other replicas can fetch the state `offered`.
+    /// last error, other replicas can fetch the state `offered`, and an operator can restore a backup over the data of
+    /// `cluster_id`.
     async fn repeat(
         &self,
         fault: &Fault,
+        cluster_id: String,
         offered: Option<Source>,
         mut attempt: impl AsyncFnMut() -> Result<()>,
     ) -> Result<()> {
@@ -213,7 +222,11 @@ impl Corrupt<'_> {
             .route("/health", get(async move || JsonResponse(Data { data: health.clone() })))
             .merge(liveness_and_metrics(|| {}))
             .route("/{*path}", any(async move || ApiFailure::new(ErrorKind::NoLeader, newest.borrow().clone())));
-        let admin = state_route(offered, self.tls);
+        let admin = state_route(offered, self.tls).merge(self.restorer.routes(
+            move || Some(cluster_id.clone()),
+            self.tls,
+            self.auth,
+        ));
         let done = self.shutdown.child_token();
         let serving = joining::serve_without_raft(self.listeners, self.tls, routes.clone(), routes.merge(admin), &done);
         let trying = async {

@@ -8,7 +8,8 @@ use std::{
 use anyhow::{Context, Result, bail};
 use bazaar_protocol::{ReplicaId, config::ClusterConfig, status::events::EventDetails};
 use bazaar_runtime::{
-    Auth, HttpLimits, Tls,
+    Auth, HttpLimits, Tls, offload,
+    process::start::restart_now,
     security::tls::Identity as ProcessIdentity,
     serve,
     storage::data_dir::DataDir,
@@ -17,8 +18,8 @@ use bazaar_runtime::{
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 use crate::{
-    backup::replacement,
-    http::{admin, admin_state::Admin, service},
+    backup::{replacement, switch},
+    http::{admin, admin_state::Admin, restore::Restorer, service},
     membership::identity::Identity,
     metrics::METRICS,
     node::start::{Started, Stores, start},
@@ -50,23 +51,51 @@ pub struct Options {
 pub async fn run(
     listeners: Listeners,
     config: Arc<ClusterConfig>,
-    options: Options,
+    mut options: Options,
     shutdown: CancellationToken,
 ) -> Result<()> {
     metrics::begin(&[METRICS, DATA]);
+    let data = lock_directory(&options.data)?;
+    let (path, id) = (data.path().to_owned(), options.id);
+    offload(move || switch::finish(&path, id)).await.context("cannot finish the restore")?;
+    // The restart after a switch keeps the arguments, but `--bootstrap` was meant for the cluster before it.
+    if switch::has_happened(data.path()) {
+        options.bootstrap = None;
+    }
+    let stopper = Stopper::new(data.path(), &shutdown);
+    let stop = shutdown.child_token();
+    let result = run_until(stop.clone(), listeners, config, &options, &data, &stopper).await;
+    // Only a switch stops the replica without a shutdown.
+    if stop.is_cancelled() && !shutdown.is_cancelled() {
+        tracing::warn!("restarting to set the data aside");
+        return Err(restart_now()).context("cannot restart; the restore continues at the next start");
+    }
+    result
+}
+
+/// Opens the stores in `data`, and serves until `shutdown`, which a restore can cancel too.
+async fn run_until(
+    shutdown: CancellationToken,
+    listeners: Listeners,
+    config: Arc<ClusterConfig>,
+    options: &Options,
+    data: &DataDir,
+    stopper: &Arc<Stopper>,
+) -> Result<()> {
     let tls = Tls::of_server(&config, ProcessIdentity::Replica(options.id))?;
     let auth = Auth::load(config.auth.as_ref())?;
-    let data = lock_directory(&options.data)?;
-    let stopper = Stopper::new(data.path(), &shutdown);
+    let restorer = Restorer::new(config.replica(options.id)?.clone(), data.path().to_owned(), shutdown.clone());
     let corrupt = Corrupt {
         id: options.id,
         data: data.path(),
         config: &config,
         tls: &tls,
+        auth: &auth,
+        restorer: &restorer,
         listeners: &listeners,
         shutdown: &shutdown,
     };
-    let Some(stores) = open_stores(&corrupt, &auth, &options, &stopper).await? else { return Ok(()) };
+    let Some(stores) = open_stores(&corrupt, options, stopper).await? else { return Ok(()) };
     // From here on Raft runs, so corruption cannot be repaired in place. `stopper` then saves the state and restarts
     // the server, which then repairs the corruption.
     let state = Arc::clone(&stores.state);
@@ -89,7 +118,7 @@ pub async fn run(
     };
     let serving = async {
         let service = service::routes(Arc::clone(&node), &tls, listen.clone());
-        let admin = admin::routes(admin, &tls, &auth);
+        let admin = admin::routes(admin, &restorer, &tls, &auth);
         let limits = HttpLimits::default();
         let service = serve(tls.internal(listeners.service), service, limits, listen.clone());
         let admin = serve(tls.internal(listeners.admin), admin, limits, listen.clone());
@@ -132,12 +161,7 @@ fn lock_directory(data: &Path) -> Result<DataDir> {
 }
 
 /// Opens both parts of the data directory, and repairs those that are corrupt. Returns `None` on shutdown.
-async fn open_stores(
-    corrupt: &Corrupt<'_>,
-    auth: &Auth,
-    options: &Options,
-    stopper: &Arc<Stopper>,
-) -> Result<Option<Stores>> {
+async fn open_stores(corrupt: &Corrupt<'_>, options: &Options, stopper: &Arc<Stopper>) -> Result<Option<Stores>> {
     let Corrupt { data, shutdown, .. } = *corrupt;
     if recorded_fault(data, Part::State)?.is_none() {
         // The state needs no repair, so a leftover replacement is useless. It may even be what filled the disk.
@@ -146,7 +170,7 @@ async fn open_stores(
     // If the log is corrupt, the state is opened early, so that other replicas can fetch it during the repair.
     let mut state = None;
     let (identity, mut log) = loop {
-        let fault = match unless_corrupt(data, Part::Log, open_log(corrupt, auth, options, stopper)).await? {
+        let fault = match unless_corrupt(data, Part::Log, open_log(corrupt, options, stopper)).await? {
             Ok(Some(opened)) => break opened,
             Ok(None) => return Ok(None),
             Err(fault) => fault,
@@ -192,14 +216,13 @@ async fn unless_corrupt<T>(data: &Path, part: Part, open: impl Future<Output = R
 /// returns `None` if the shutdown comes first.
 async fn open_log(
     corrupt: &Corrupt<'_>,
-    auth: &Auth,
     options: &Options,
     stopper: &Arc<Stopper>,
 ) -> Result<Option<(Identity, LogStore)>> {
-    let Corrupt { data, listeners, tls, shutdown, .. } = *corrupt;
+    let Corrupt { data, listeners, tls, auth, restorer, shutdown, .. } = *corrupt;
     let mut identity = Identity::establish(data, options.id, options.bootstrap.as_deref())?;
     if identity.cluster_id.is_none() {
-        let joined = joining::wait(listeners, tls, auth, identity, data.to_owned(), shutdown).await?;
+        let joined = joining::wait(listeners, tls, auth, restorer, identity, data.to_owned(), shutdown).await?;
         let Some(joined) = joined else { return Ok(None) };
         identity = joined;
     }

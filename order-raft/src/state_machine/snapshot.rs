@@ -17,7 +17,7 @@ use bazaar_runtime::storage::data_dir::write_durably;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::store::{Faults, LastApplied, StateDb};
+use super::store::{LastApplied, StateDb};
 use crate::{
     raft::{data_dir::REPLACEMENT_DIRECTORY, fault::Fault, types::LogId},
     snapshot_dir::SnapshotDir,
@@ -286,22 +286,6 @@ impl Generations {
     }
 }
 
-/// Creates the state of a new replica in `root` from a copy of a checkpoint. Also creates a checkpoint to send to other
-/// replicas. The caller must sync all files.
-pub fn bootstrap_from(root: &Path, checkpoint: &SnapshotDir) -> Result<()> {
-    let generations = Generations::open(root)?;
-    let generation = generations.current()?;
-    fs::create_dir(&generation).with_context(|| format!("cannot create {}", generation.display()))?;
-    for file in checkpoint.files()? {
-        let from = checkpoint.path.join(&file.name);
-        let to = generation.join(&file.name);
-        fs::copy(&from, &to).with_context(|| format!("cannot copy {} to {}", from.display(), to.display()))?;
-    }
-    let db = StateDb::open(&generation, Faults::new(None))?;
-    generations.make_checkpoint(&db)?;
-    Ok(())
-}
-
 /// Lists every copy of the state in the data directory `root`, for a recovery: generations, complete checkpoints, and a
 /// replacement that a repair has fetched. Skips directories that cannot be listed, and does not read `CURRENT`, which
 /// may be corrupt.
@@ -401,6 +385,7 @@ mod tests {
     };
 
     use super::*;
+    use crate::state_machine::store::Faults;
 
     #[test]
     fn a_start_goes_on_if_the_checkpoints_are_deleted_during_it() {

@@ -13,7 +13,7 @@ use bazaar_harness::{
     tokens::tokens_file,
     wait_until,
 };
-use bazaar_protocol::ErrorKind;
+use bazaar_protocol::{ErrorKind, status::events::EventDetails};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -63,16 +63,9 @@ async fn open_streams_and_caches_start_over_after_a_restore() -> Result<()> {
     let lookup = format!("{}/stocks/S1", cluster.url());
     let etag = client.get(&lookup).send().await?.headers()["etag"].clone();
 
-    // The frontend keeps running, and the catalog keeps its data.
-    cluster.kill(Name::Catalog);
-    for id in REPLICAS.map(Name::Replica) {
-        cluster.kill(id);
-        fs::remove_dir_all(cluster.data(id))?;
-    }
     let restored = cluster.restore(&file).await?;
-    for name in REPLICAS.map(Name::Replica).into_iter().chain([Name::Catalog]) {
-        cluster.launch(name, false)?;
-    }
+    let lost = &restored["set_aside"][0];
+    ensure!(lost["orders"]["not_in_backup"] == 3 && lost["is_exact"] == true, "{restored}");
     cluster.wait_all_ready().await?;
     trade(&cluster, "sell", &["new-1", "new-2", "new-3"]).await?;
 
@@ -152,23 +145,75 @@ async fn backup_overwrites_no_file_and_restore_rejects_corrupt_backups() -> Resu
     check_reason(&error, "cannot get a backup from replica 1: refused")?;
     ensure!(!elsewhere.exists() && !elsewhere.with_extension("partial").exists(), "a failed backup left a file");
 
-    let data = cluster.directory().join("restored");
+    let starts = async || {
+        Ok::<_, anyhow::Error>(
+            [cluster.events(2).await?, cluster.events(3).await?]
+                .map(|events| events.iter().filter(|event| matches!(event, EventDetails::Started { .. })).count()),
+        )
+    };
     let mut flipped = whole.clone();
     flipped[whole.len() / 2] ^= 0x10;
     for (bytes, word) in [(&flipped[..], "corrupt"), (&whole[..whole.len() / 2], "truncated")] {
         fs::write(&elsewhere, bytes)?;
-        for arguments in
-            [&["backup", "inspect", text(&elsewhere)?][..], &["restore", text(&elsewhere)?, "--data", text(&data)?]]
-        {
+        let restore = ["restore", text(&elsewhere)?, "--discard-orders", "test-cluster"];
+        for arguments in [&["backup", "inspect", text(&elsewhere)?][..], &restore] {
             let error = refusal(&cluster, 1, arguments)?;
             ensure!(error.contains(word) && error.contains("elsewhere"), "{error}");
         }
-        ensure!(!data.exists() && !data.with_extension("partial").exists(), "a failed restore left a directory");
+        let left = |id| ["upload", "upload.partial"].map(|name| cluster.data(Name::Replica(id)).join(name).exists());
+        wait_until("the failed uploads are deleted", || async { ([2, 3].map(left) == [[false; 2]; 2]).then_some(()) })
+            .await?;
     }
-
-    let error = refusal(&cluster, 1, &["restore", backup, "--data", text(cluster.directory())?])?;
-    ensure!(error.contains("is not empty"), "{error}");
+    for wrong in [&[][..], &["--discard-orders", "unknown"]] {
+        check_reason(
+            &refusal(&cluster, 5, &[&["restore", backup], wrong].concat())?,
+            "add: --discard-orders test-cluster",
+        )?;
+    }
+    ensure!(starts().await? == [1, 1], "a refused restore has stopped a replica");
     Ok(())
+}
+
+#[tokio::test]
+async fn a_majority_restores_a_rerun_keeps_later_trades_and_the_status_replaces_the_rest() -> Result<()> {
+    let mut cluster = Cluster::start().await?;
+    let file = cluster.directory().join("orders.backup");
+    cluster.run_bazaar("backup", &["backup", text(&file)?]).await?;
+    trade(&cluster, "buy", &["lost-1", "lost-2"]).await?;
+    cluster.kill(Name::Replica(3));
+    let restore = ["restore", text(&file)?, "--discard-orders", "test-cluster"];
+    let said = cluster.run_bazaar("first", &restore).await?;
+    ensure!(said.contains("set aside 2 orders") && said.contains("replica 3 is down"), "{said}");
+    trade(&cluster, "buy", &["kept"]).await?;
+
+    cluster.launch(Name::Replica(3), false)?;
+    cluster.wait_status("members replace 3 --discard-orders test-cluster").await?;
+    let said = cluster.run_bazaar("rerun", &restore).await?;
+    ensure!(said.contains("nothing changed") && said.contains("replica 3 missed the restore"), "{said}");
+    cluster.run_refused(&["members", "replace", "3"], 5, "add: --discard-orders test-cluster").await?;
+    cluster.run_bazaar("replace", &["members", "replace", "3", "--discard-orders", "test-cluster"]).await?;
+    cluster.wait_status("Healthy").await?;
+    ensure!(cluster.all_orders().await?.iter().map(|order| &order["key"]).eq(["kept"].iter()));
+    cluster.check(None).await.map(drop)
+}
+
+#[tokio::test]
+async fn replicas_whose_logs_are_all_corrupt_restore_to_identical_states() -> Result<()> {
+    let mut cluster = Cluster::start().await?;
+    trade(&cluster, "buy", &["kept"]).await?;
+    let file = cluster.directory().join("orders.backup");
+    cluster.run_bazaar("backup", &["backup", text(&file)?]).await?;
+    REPLICAS.into_iter().for_each(|id| cluster.kill(Name::Replica(id)));
+    for id in REPLICAS {
+        fs::remove_dir_all(cluster.data(Name::Replica(id)).join("raft"))?;
+        cluster.launch(Name::Replica(id), false)?;
+        cluster.wait_role(id, "joining").await?;
+    }
+    cluster.run_refused(&["restore", text(&file)?], 5, "add: --discard-orders test-cluster").await?;
+    let said = cluster.run_bazaar("restore", &["restore", text(&file)?, "--discard-orders", "test-cluster"]).await?;
+    ensure!(said.contains("too corrupt to count"), "{said}");
+    cluster.run_bazaar("basket", &["basket", "new", "buy", "S1", "1"]).await?;
+    cluster.check_identical_state().await
 }
 
 /// Checks that a replica rejects a backup request for this reason, both directly and with `--replica`.
@@ -237,7 +282,12 @@ async fn a_backup_goes_through_a_pipe_and_fails_if_it_cannot_be_written() -> Res
         shell.env("BAZAAR_CONFIG", cluster.config()).current_dir(cluster.directory());
         run(shell)
     };
-    let piped = shell(r#""$0" backup - | "$0" restore - --data restored"#)?;
+    // A refusal needs only the manifest, but must not break the pipe. The zeros make the input larger than its buffer.
+    let refused = shell(r#"{ "$0" backup -; head -c 9000000 /dev/zero; } | "$0" restore -; echo ${PIPESTATUS[*]}"#)?;
+    ensure!(refused.out.trim() == "0 5", "{refused:?}");
+    // Like a large upload, this one takes longer than any ordinary request may.
+    let slowly = "{ head -c 10240; sleep 13; cat; }";
+    let piped = shell(&format!(r#""$0" backup - | {slowly} | "$0" restore - --discard-orders test-cluster"#))?;
     ensure!(piped.status.success() && piped.out.contains("restored 2 orders"), "{piped:?}");
     for line in [r#""$0" backup - >/dev/full"#, r#"exec > >(:); wait $!; "$0" backup -"#] {
         let failed = shell(line)?;
@@ -305,25 +355,14 @@ async fn after_a_recovery_at_other_addresses_every_request_gets_its_first_respon
     let before = responses(&old).await?;
     old.kill_all()?;
 
-    let mut new = Cluster::start_with_tls(1, &tokens).await?;
-    new.kill_all()?;
+    let new = Cluster::start_with_tls(1, &tokens).await?;
     let [one, two, _] = REPLICAS.map(|id| old.data(Name::Replica(id)));
-    let data = new.directory().join("restored");
-    let said = new
-        .run_bazaar(
-            "recover",
-            &["recover", text(&one)?, text(&two)?, "--data", text(&data)?, "--discard-orders=unknown"],
-        )
-        .await?;
+    let file = new.directory().join("recovered.backup");
+    let said = new.run_bazaar("recover", &["recover", text(&one)?, text(&two)?, "--to", text(&file)?]).await?;
     ensure!(said.contains("recovered 2 orders") && said.contains("nothing is missing"), "{said}");
-    for name in REPLICAS.map(Name::Replica) {
-        fs::remove_dir_all(new.data(name))?;
-        fs::rename(data.join(name.directory()), new.data(name))?;
-    }
-    for name in new.names() {
-        new.launch(name, false)?;
-    }
-    new.wait_all_ready().await?;
+    let restore = ["restore", text(&file)?, "--discard-orders", "test-cluster", "--token"];
+    new.run_refused(&[&restore[..], &["till"]].concat(), 5, "lacks the scope 'admin'").await?;
+    new.run_bazaar("restore", &[&restore[..], &["boss"]].concat()).await?;
     let after = responses(&new).await?;
     ensure!(before == after, "{before:?} became {after:?}");
     Ok(())

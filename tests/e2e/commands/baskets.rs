@@ -7,9 +7,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use bazaar_harness::{
-    Cluster, Name, cluster::REPLICAS, command::run, process::binary, tokens::tokens_file, wait_until,
-};
+use bazaar_harness::{Cluster, Name, command::run, process::binary, tokens::tokens_file, wait_until};
 use bazaar_order_raft::state_machine::{
     snapshot::current_generation,
     store::{Faults, StateDb},
@@ -285,15 +283,9 @@ async fn restore_and_recover_keep_baskets_deadlines_returns_positions_and_rules(
     script(&restored, &[("basket confirm 4", 5, "basket not found")])?;
     drop(restored);
 
-    script(
-        &old,
-        &[("recover replica-1 replica-2 --data recovered --discard-orders unknown", 0, "nothing is missing")],
-    )?;
-    for name in REPLICAS.map(Name::Replica) {
-        fs::remove_dir_all(old.data(name))?;
-        fs::rename(old.directory().join("recovered").join(name.directory()), old.data(name))?;
-    }
+    script(&old, &[("recover replica-1 replica-2 --to recovered.backup", 0, "nothing is missing")])?;
     start_again(&mut old).await?;
+    old.restore(&old.directory().join("recovered.backup")).await?;
     let recovered_id = verify(&old)?;
     ensure!(4 < restored_id && restored_id < recovered_id, "ids are used again: {restored_id}, {recovered_id}");
     script(&old, &[("basket confirm 4", 0, "confirmed")])

@@ -11,14 +11,22 @@ use bazaar_harness::{
 use regex::Regex;
 
 /// For each tested section of the operator guides: its heading, setup commands, and commands that check the result.
-const SITUATIONS: [(&str, &str, &str); 6] = [
+const SITUATIONS: [(&str, &str, &str); 8] = [
     (
         "Start and stop",
         "leader() { curl -s http://127.0.0.1:8080/leader | jq .data.leader; }
          while [ \"$(leader)\" = 2 ]; do bazaar cluster restart 2; done",
         "until [ \"$(leader)\" = 2 ]; do sleep 0.1; done",
     ),
-    ("Restore a backup", "bazaar backup orders.backup", ""),
+    ("Restore a backup", "bazaar backup orders.backup; cluster=$(cat data/cluster-id)", ""),
+    (
+        "Undo a restore",
+        "bazaar backup orders.backup
+         cluster=$(bazaar restore orders.backup --discard-orders $(cat data/cluster-id) --output json | jq -r .cluster_id)
+         bazaar buy GameStart 1",
+        "",
+    ),
+    ("Disk snapshots", "cluster=$(cat data/cluster-id)", ""),
     (
         "Import a file",
         "printf 'name,price,quantity,max_quantity\\nCsvCo,1.50,10,20\\n' >stocks.csv",

@@ -178,8 +178,8 @@ fn a_secure_cluster_works_as_printed_and_stays_secure() -> Result<()> {
     let plain = bazaar(&cluster, "buy S0 1")?;
     ensure!(!plain.status.success() && plain.err.contains("cluster-credentials/env"), "{plain:?}");
     let directory = cluster.prepared.directory().display();
-    let restored = shell(&format!("{commands}\ncd '{directory}'; {own} backup file; {own} restore file --data new"))?;
-    ensure!(restored.contains("--secure"), "the hint would turn off authentication: {restored}");
+    let restore = format!("{own} restore - --discard-orders \"$(cat data/cluster-id)\"");
+    shell(&format!("{commands}\ncd '{directory}'; {own} backup - | {restore}"))?;
     let refused =
         shell(&format!("{commands}\n{own} buy Mug 1\nunset BAZAAR_TOKEN\n! {own} buy Mug 1 --output json 2>&1"))?;
     ensure!(refused.contains("unauthenticated") && refused.contains("missing token"), "{refused}");

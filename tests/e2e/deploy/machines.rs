@@ -33,11 +33,11 @@ const HELPERS: &str = r#"
 says() { local text; text=$("${@:2}" 2>&1 || true); grep -q "$1" <<<"$text"; }
 exits() { local code=0; "${@:2}" || code=$?; [ $code = "$1" ]; }
 stranger_reaches() { ssh 10.0.0.4 "timeout $3 bash -c ': </dev/tcp/$1/$2'"; }
-# Runs a restore that must be refused for this reason. Sets 'consent' to the flag that it asks for.
-refused() {
-  exits 5 "${@:2}" 2>refusal
-  grep "^error: $1" refusal
-  consent=$(grep -o -- '--discard-orders .*' refusal | tail -n 1)
+healthy() { until says Healthy bazaar status; do sleep 0.2; done; }
+# Sets 'cluster' to the id for which a restore asks.
+ask() {
+  exits 5 bazaar restore orders.backup 2>refusal
+  cluster=$(grep -oP -- '--discard-orders \K\S+' refusal | tail -n 1)
 }
 set -x
 "#;
@@ -117,7 +117,7 @@ fn as_operator(commands: &str) -> Result<()> {
 #[test]
 #[cfg_attr(not(feature = "root"), ignore = "needs root")]
 fn five_commands_install_a_secure_cluster_that_survives_the_loss_of_a_machine() -> Result<()> {
-    let [install, shell, update, _, trust, retire, replace, restore, ..] = guide()?;
+    let [install, shell, update, _, trust, retire, replace, ..] = guide()?;
     ensure!(install.lines().count() <= 5 && !install.contains([';', '&', '|']), "more than five commands:\n{install}");
     as_operator(&format!(
         r#"first=10.0.0.1
@@ -158,27 +158,6 @@ fn five_commands_install_a_secure_cluster_that_survives_the_loss_of_a_machine() 
         ssh 10.0.0.$leader systemctl kill bazaar-order-raft@$leader
         bazaar buy GameStart 1
         ssh 10.0.0.$leader systemctl start bazaar-order-raft@$leader
-
-        bazaar backup orders.backup
-        # The restore needs no setting of the shell. It can be repeated after a failure, and keeps what was traded after
-        # the first replicas had started.
-        unset BAZAAR_CONFIG
-        echo backup=numbered >$MACHINES/3/fails
-        says 'hosts done: 1 2; not done: 3' {restore}
-        # Two hosts have the new data. If they rebooted, they could take trades that the repetition would lose.
-        cat $MACHINES/*/*.pid >pids
-        for n in 1 2 3; do ssh 10.0.0.$n systemctl start bazaar-order-raft@$n; done
-        cat $MACHINES/*/*.pid | cmp pids
-        # A replica that fails to start does not keep the later ones from trading.
-        echo start >$MACHINES/2/fails
-        says 'only starts the replicas' {restore}
-        {shell}
-        until bazaar buy GameStart 1 --key after-restore; do sleep 0.2; done
-        touch orders.backup
-        {restore}
-        bazaar order --key after-restore
-        until says '"cluster_id": *"restored-' bazaar orders --output json; do sleep 0.2; done
-        until says Healthy bazaar status; do sleep 0.2; done
 
         # The first machine has the catalog and the first frontend of the operator's bundle.
         ssh 10.0.0.1 'ip link set eth0 down; systemctl kill bazaar-order-raft@1 bazaar-catalog bazaar-frontend'
@@ -222,48 +201,35 @@ fn an_installation_spares_the_quorum_revives_no_token_and_keeps_the_backups() ->
 #[test]
 #[cfg_attr(not(feature = "root"), ignore = "needs root")]
 fn a_restore_needs_consent_can_be_undone_and_survives_lost_machines() -> Result<()> {
-    let [install, shell, .., restore, undo, missed, survivor] = guide()?;
+    let [install, shell, .., restore, missed, undo, survivor] = guide()?;
     let restore = restore.trim_end();
-    let with_consent = |block: &str, reason: &str| {
-        let (before, sources) = block.trim_end().split_once("bundles/deploy restore").expect("the block restores");
-        format!("{before}refused '{reason}' bundles/deploy restore{sources}\nbundles/deploy restore{sources} $consent")
-    };
-    let undo = with_consent(&undo, "1 acknowledged order of cluster");
-    let survivor = with_consent(&survivor, "any orders after number 4");
     as_operator(&format!(
         r#"{install}{shell}
-        healthy() {{ until says Healthy bazaar status; do sleep 0.2; done; }}
         bazaar backup orders.backup
         for key in second third; do bazaar buy GameStart 1 --key $key; done
-        refused '2 acknowledged orders of cluster' {restore}
-        {restore} $consent
-        healthy
+        ask
+        {restore} | tee said
+        grep 'set aside 2 orders' said
         bazaar buy BoarCo 1 --key paid
         # The same command from the shell history.
-        refused '1 acknowledged order of cluster' {restore} $consent
+        {restore}
         bazaar order --key paid
 
-        # The old directories have more orders than the cluster, but not the same ones.
+        cluster=$(grep -oP 'as cluster \K.*' said) n=$(grep -oP 'replica \K\d(?=.*newest)' said)
         {undo}
         healthy
         bazaar order --key third
 
-        # An order that arrives after the guard has found nothing to lose.
         rm orders.backup; bazaar backup orders.backup
-        mkfifo $MACHINES/1/before-stop
-        bazaar buy BoarCo 1 --key late >$MACHINES/1/before-stop &
-        says '1 acknowledged order of cluster' exits 1 {restore}
-        healthy
-        bazaar order --key late
-
-        rm orders.backup; bazaar backup orders.backup
-        echo backup=numbered >$MACHINES/1/dies
-        says 'host 1 was unreachable' {restore}
-        until bazaar order --key third; do sleep 0.2; done
-        rm $MACHINES/1/dies
+        ssh 10.0.0.1 'systemctl kill bazaar-order-raft@1'
+        ask
+        says 'replica 1 is down' {restore}
+        bazaar order --key third
+        ssh 10.0.0.1 'systemctl start bazaar-order-raft@1'
         {missed}
         healthy
 
+        cluster=$(bazaar orders --output json | jq -r .cluster_id)
         for n in 1 3; do
           ssh 10.0.0.$n "systemctl kill bazaar-order-raft@$n bazaar-catalog bazaar-frontend; rm -r /etc/bazaar /var/lib/bazaar"
         done
@@ -297,9 +263,8 @@ fn the_procedures_for_systemd_on_one_machine_work_before_and_after_clients_are_l
     let install = block("deploy.md", "enable --now bazaar-order-raft@")?;
     let upgrade = block("operations.md", "/usr/share/bazaar/deploy install")?;
     let replace = block("replicas.md", "systemctl stop bazaar-order-raft@2")?;
-    let restore = block("backup.md", "/usr/share/bazaar/deploy restore orders")?;
-    let restore = restore.trim_end();
-    let undo = block("backup.md", "/usr/share/bazaar/deploy restore /var")?;
+    let restore = block("backup.md", "bazaar restore orders.backup")?;
+    let undo = block("backup.md", "sudo bazaar recover")?;
     let afresh = block("backup.md", "sudo rm -rf")?;
     let certificates = block("deploy.md", "bazaar certs init")?;
     let token = block("deploy.md", "bazaar tokens new")?;
@@ -307,10 +272,10 @@ fn the_procedures_for_systemd_on_one_machine_work_before_and_after_clients_are_l
     let procedures = format!(
         "{replace}
         bazaar buy GameStart 1
-        refused '.* would be lost' {restore}
-        {restore} $consent
-        until says 'order not found' bazaar order 2; do sleep 0.2; done
-        until says Healthy bazaar status; do sleep 0.2; done
+        ask
+        {restore}
+        says 'order not found' bazaar order 2
+        healthy
         bazaar order 1"
     );
     as_operator(&format!(
@@ -320,27 +285,10 @@ fn the_procedures_for_systemd_on_one_machine_work_before_and_after_clients_are_l
         bazaar backup orders.backup
         {upgrade}
         {procedures}
+        cluster=$(bazaar orders --output json | jq -r .cluster_id)
         {undo}
-        until bazaar order 2; do sleep 0.2; done
-        until says Healthy bazaar status; do sleep 0.2; done
-        refused '1 acknowledged order' {restore}
-
-        # Two replicas are enough to trade, and the repetition of the restore must keep those trades.
-        echo start bazaar-order-raft@3 >$MACHINE/fails
-        says 'run it again' {restore} $consent
-        until bazaar buy GameStart 1 --key during-restore; do sleep 0.2; done
-        {restore}
-        until says Healthy bazaar status; do sleep 0.2; done
-        bazaar order --key during-restore
-
-        # One survivor is enough, but the restore must not replace its own source.
-        systemctl stop bazaar-order-raft@{{1,2,3}}
-        refused 'any orders after number 1' {restore}
-        says 'pass a copy' sudo /usr/share/bazaar/deploy restore /var/lib/bazaar/replica-2/
-        cp -r /var/lib/bazaar/replica-2 survivor
-        sudo /usr/share/bazaar/deploy restore survivor $consent
-        until bazaar order 1; do sleep 0.2; done
-        until says Healthy bazaar status; do sleep 0.2; done
+        bazaar order 2
+        healthy
 
         umask 027
         {certificates}{token}

@@ -39,9 +39,7 @@ is_running() { ! flock --nonblock "$MACHINE/$unit.pid" true; }
 start() {
   if [ "$(setting Type)" = oneshot ]; then $(setting ExecStart); return; fi
   ! is_running || return 0
-  local user variables forbidden
-  forbidden=$(setting ConditionPathExists)
-  [ ! -e "${forbidden#!}" ] || return 0
+  local user variables
   user=$(setting User)
   variables=$(setting Environment; grep -hsv '^#' $(setting EnvironmentFile) || true)
   for directory in $(setting StateDirectory); do install -d -o "$user" "/var/lib/$directory"; done
@@ -53,8 +51,6 @@ start() {
 }
 
 stop() {
-  # A test can act just before the next stop, while it holds this pipe open.
-  if [ -p "$MACHINE/before-stop" ]; then cat "$MACHINE/before-stop"; rm "$MACHINE/before-stop"; fi
   ! is_running || kill "-$1" "$(cat "$MACHINE/$unit.pid")"
   flock "$MACHINE/$unit.pid" true
 }
@@ -71,14 +67,10 @@ case ${0##*/} in
   apt | apt-get) install_package "$@" ;;
   ssh)
     while [[ $1 = -* || $1 = *=* ]]; do shift; done
-    # A test can kill a machine at a command, by writing a part of it into the file 'dies'.
-    machine=$MACHINES/${1: -1}
-    if [ -e "$machine/dies" ] && [[ $* = *"$(cat "$machine/dies")"* ]]; then : >"$machine/dies"; exit 255; fi
     enter "$@" ;;
   scp) host=${!#}; ssh "${host%:*}" "cd $PWD; cp -r ${*:2:$#-2} \$MACHINE/home/${host##*:}" ;;
   systemctl)
     for unit in "${@:2}"; do
-      fail_on_request "$1 $unit"
       case $1/$unit in
         */--*) ;;
         is-enabled/*) [ -e "$MACHINE/$unit" ] && echo enabled ;;

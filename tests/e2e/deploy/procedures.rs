@@ -3,7 +3,8 @@
 use std::{fs, process::Stdio};
 
 use anyhow::{Context, Result, bail, ensure};
-use bazaar_harness::{refusal::check_reason, wait_until};
+use bazaar_harness::refusal::check_reason;
+use serde_json::Value;
 use tokio::{
     io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
     process::Command,
@@ -20,31 +21,23 @@ docker() {
   read -r -u 3 code
   return "$code"
 }
-export -f docker
 file=$(echo orders-*.backup)"#;
 
 impl Project {
     /// Runs the block that contains these words.
     async fn follow_guide(&mut self, guide: &str, words: &str) -> Result<()> {
-        self.follow_until(&block(guide, words)?, |_| false).await
+        self.follow(&block(guide, words)?).await
     }
 
-    /// Runs the guide's restore, which must refuse to lose one order. Returns the same command with consent.
-    async fn restore_with_consent(&mut self) -> Result<String> {
-        let restore = block("backup.md", "compose/restore")?;
-        let refusal = self.follow_until(&restore, |_| false).await.err().context("the restore needed no consent")?;
-        check_reason(&refusal.to_string(), "did not stop any replicas")?;
-        let output = self.engine.output("operator");
-        let (_, said) = output.rsplit_once("1 acknowledged order of cluster").with_context(|| output.clone())?;
-        let flag = said.lines().next().and_then(|line| line.split("add: ").nth(1)).context("no flag")?;
-        Ok(format!("{} {flag}", restore.trim_end()))
+    /// Runs a block of the backup guide, with `$cluster` set to the id of the current cluster.
+    async fn follow_with_consent(&mut self, words: &str) -> Result<()> {
+        let orders: Value = serde_json::from_str(&self.bazaar(&["orders", "--output", "json"]).await?)?;
+        self.follow(&format!("cluster={}\n{}", orders["cluster_id"], block("backup.md", words)?)).await
     }
 
-    /// Runs these commands. A Docker call whose arguments match `is_interrupted` takes effect but reports failure. An
-    /// error ends with the block's own error messages.
-    async fn follow_until(&mut self, commands: &str, is_interrupted: fn(&str) -> bool) -> Result<()> {
-        let scripts = format!("'{}'/deploy/", bazaar_harness::project().display());
-        let script = format!("{DOCKER}\n{}", commands.replace("deploy/", &scripts));
+    /// Runs these commands. An error ends with the block's own error messages.
+    async fn follow(&mut self, commands: &str) -> Result<()> {
+        let script = format!("{DOCKER}\n{commands}");
         let errors = self.directory.path().join("errors");
         let mut shell = Command::new("timeout");
         shell.current_dir(&self.directory).stderr(fs::File::create(&errors)?);
@@ -57,7 +50,7 @@ impl Project {
             let (streams, call) = call.split_once('\t').context("no arguments")?;
             let result = self.docker(&call.split('\t').collect::<Vec<_>>(), streams).await;
             println!("docker {call}: {result:?}");
-            codes.write_all(if result.is_ok() && !is_interrupted(call) { b"0\n" } else { b"1\n" }).await?;
+            codes.write_all(if result.is_ok() { b"0\n" } else { b"1\n" }).await?;
         }
         ensure!(shell.wait().await?.success(), "this block has failed:\n{script}\n{}", fs::read_to_string(errors)?);
         Ok(())
@@ -66,9 +59,6 @@ impl Project {
     async fn docker(&mut self, arguments: &[&str], streams: &str) -> Result<()> {
         match arguments {
             ["compose", "up", .., "--detach"] => self.up().await?,
-            // The restore script keeps a container of this service. Here, each command gets its own.
-            ["compose", "run", "--rm", "--detach", .., "operator", "sleep", "infinity"] | ["rm", "--force", ..] => {}
-            ["exec", "--interactive", _, command @ ..] => drop(self.run("operator", command, streams).await?),
             ["compose", "run", "--rm", "-T", name, command @ ..] | ["compose", "run", "--rm", name, command @ ..] => {
                 self.run(name, command, streams).await?;
             }
@@ -117,30 +107,10 @@ async fn the_procedures_for_compose_work_and_missing_volumes_start_no_new_cluste
     project.follow_guide("replicas.md", "compose stop order-2").await?;
     project.bought("lost").await?;
 
-    let restore = project.restore_with_consent().await?;
-    let interrupted = project.follow_until(&restore, |call| call.contains("\tstop\torder-1"));
-    check_reason(&interrupted.await.err().context("the restore went on")?.to_string(), "run it again")?;
-    for replica in ["order-1", "order-2", "order-3"] {
-        project.start(replica).await?;
-        project.container(replica)?.wait().await.context("a replica runs during a restore")?;
-        project.running.remove(replica);
-        check_reason(&project.engine.output(replica), "a restore is not finished")?;
-    }
-    project.follow_until(&restore, |_| false).await?;
-    let number = wait_until("the restored cluster trades", || async { project.bought("next").await.ok() }).await?;
-    ensure!(number == 2, "the old cluster is back");
-
-    // Once the replicas may start, a rerun must keep their trades.
-    let restore = project.restore_with_consent().await?;
-    let interrupted = project.follow_until(&restore, |call| call.contains("\tup\t"));
-    check_reason(&interrupted.await.err().context("the restore went on")?.to_string(), "run it again")?;
-    let number = wait_until("the restored cluster trades", || async { project.bought("early").await.ok() }).await?;
-    ensure!(number == 2, "the cluster of the first restore is back");
-    // Once the marker may be gone, the script must not ask for another rerun.
-    let interrupted = project.follow_until(&restore, |call| call.contains("rm -f order-?/restore-placed; sync"));
-    check_reason(&interrupted.await.err().context("the restore went on")?.to_string(), "do not restore again")?;
-    let number = wait_until("the restored cluster trades", || async { project.bought("last").await.ok() }).await?;
-    ensure!(number == 3, "the repetition has lost a trade");
+    project.follow_with_consent("operator bazaar restore -").await?;
+    ensure!(project.bought("next").await? == 2, "the old cluster is back");
+    project.follow_with_consent("/var/tmp/undo.backup").await?;
+    ensure!(project.bought("lost").await? == 2 && project.bought("last").await? == 3, "the restore was not undone");
 
     project.wait_all_healthy().await?;
     project.down().await?;
@@ -153,28 +123,6 @@ async fn the_procedures_for_compose_work_and_missing_volumes_start_no_new_cluste
     project.follow_guide("backup.md", "down --volumes").await?;
     project.wait_all_healthy().await?;
     ensure!(project.bought("next").await? == 1);
-    Ok(())
-}
-
-#[test]
-fn a_restore_under_compose_keeps_a_second_one_out_and_gives_a_hint_after_a_signal() -> Result<()> {
-    // In the exported function, $0 and $$ are those of the restore script. A directory stands for the named container.
-    let script = r#"docker() {
-          case $* in
-            *--name*) mkdir "$CONTAINERS/restore" ;;
-            rm*) rmdir "$CONTAINERS/restore" ;;
-            'compose stop order'*) [ -n "${INNER:-}" ] || INNER=yes "$0" README.md || :; kill $$ ;;
-          esac
-        }
-        export -f docker
-        deploy/compose/restore README.md"#;
-    let containers = tempfile::tempdir()?;
-    let mut shell = std::process::Command::new("bash");
-    shell.args(["-c", script]).current_dir(bazaar_harness::project()).env("CONTAINERS", containers.path());
-    let errors = String::from_utf8(shell.output()?.stderr)?;
-    check_reason(&errors, "cannot acquire the lock")?;
-    check_reason(&errors, "run it again")?;
-    ensure!(fs::read_dir(&containers)?.next().is_none(), "the lock is left");
     Ok(())
 }
 

@@ -110,8 +110,11 @@ async fn the_directories_from_before_a_restore_do_not_come_back_unnoticed() -> R
         cluster.kill(name);
         fs::rename(cluster.data(name), cluster.data(name).with_extension("old"))?;
     }
+    for id in REPLICAS {
+        cluster.launch(Name::Replica(id), false)?;
+        cluster.wait_role(id, "joining").await?;
+    }
     cluster.restore(&backup).await?;
-    start_replicas(&mut cluster).await?;
     cluster.wait_status("Healthy").await?;
     for name in REPLICAS.map(Name::Replica) {
         cluster.kill(name);

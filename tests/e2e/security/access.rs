@@ -90,13 +90,19 @@ const REPLICA_SERVICE: &[Rule] = &[
     (&["GET /link"], &[Frontend, Catalog], None),
     (&["GET /link/catalog"], &[Catalog], None),
 ];
+const RESTORE: &[Rule] = &[
+    (&["GET /admin/restore"], &[Operator], None),
+    (&["POST /admin/restore", "POST /admin/restore/backup"], &[Operator], Some(Admin)),
+];
 const REPLICA_ADMIN: &[Rule] = &[
     (PROBES, CLUSTER, None),
     METRICS,
     (&["GET /health", "GET /ping"], CLUSTER, None),
     (&["GET /admin/raft", "GET /admin/log", "GET /admin/digest"], &[Frontend, Operator], None),
     (&["GET /admin/inventory", "GET /admin/audit"], &[Operator], None),
-    (&["GET /admin/backup", "GET /admin/members", "GET /admin/bootstrap"], &[Operator], None),
+    (&["POST /admin/backup", "GET /admin/members", "GET /admin/bootstrap"], &[Operator], None),
+    RESTORE[0],
+    RESTORE[1],
     (&["POST /admin/snapshot", "POST /admin/transfer"], &[Operator], Some(Admin)),
     (&["POST /admin/members", "POST /admin/bootstrap"], &[Operator], Some(Admin)),
     (&["POST /admin/join", "POST /admin/rejoin", "POST /admin/state", "GET /admin/read-index"], REPLICA, None),
@@ -112,6 +118,8 @@ const JOINING_ADMIN: &[Rule] = &[
     (&["GET /admin/bootstrap"], &[Operator], None),
     (&["POST /admin/bootstrap"], &[Operator], Some(Admin)),
     (&["POST /admin/join"], REPLICA, None),
+    RESTORE[0],
+    RESTORE[1],
 ];
 
 /// The replica waiting to join.

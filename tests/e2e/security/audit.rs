@@ -16,7 +16,7 @@ async fn the_log_names_the_caller_of_each_action_of_an_operator() -> Result<()> 
     let post = |path: &str| cluster.client().post(url(path));
     let transfer = format!("transfer leadership to replica {}", followers[0]);
     for (request, action, has_token) in [
-        (cluster.client().get(url("backup")), "send a backup", false),
+        (post("backup"), "send a backup", false),
         (post("snapshot"), "take a snapshot", true),
         (post("members").json(&json!({"action": "remove", "id": 9})), "remove replica 9", true),
         (post("transfer").json(&json!({"to": followers[0]})), &transfer, true),

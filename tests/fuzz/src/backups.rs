@@ -9,7 +9,7 @@ use std::{
 
 use arbitrary::{Result, Unstructured};
 use bazaar_order_raft::snapshot_dir::{SnapshotFile, check_manifest};
-use bazaar_runtime::backup::{Archive, ArchiveError, Files, MAGIC, Manifest, Sink, Verified, read_archive};
+use bazaar_runtime::backup::{Archive, ArchiveError, FORMAT, Files, Manifest, Sink, Verified, read_archive};
 
 use super::{selected, with_selector};
 
@@ -97,25 +97,43 @@ fn with_checksums(bytes: &[u8]) -> Vec<u8> {
     let end = bytes.iter().position(|byte| *byte == 0).unwrap_or(bytes.len());
     let text = &bytes[..end];
     let content = bytes.get(end + 1..).unwrap_or_default();
-    let text = with_file_checksums(text, content).unwrap_or_else(|| text.to_vec());
-    let length = u32::try_from(text.len()).expect("an input is small");
-    let mut archive = [&MAGIC[..], &1_u32.to_be_bytes(), &length.to_be_bytes(), &text].concat();
-    archive.extend_from_slice(&crc32fast::hash(&archive).to_be_bytes());
-    archive.extend_from_slice(content);
-    let trailer = blake3::hash(&archive);
-    archive.extend_from_slice(trailer.as_bytes());
+    let manifest = with_file_checksums(text, content);
+    let text = manifest.as_ref().map_or_else(|| text.to_vec(), |it| serde_json::to_vec(it).expect("plain JSON"));
+    let mut archive = tar::Builder::new(Vec::new());
+    let checksum = |bytes: &[u8]| format!("{}\n", blake3::hash(bytes));
+    append(&mut archive, "manifest.json", &text);
+    append(&mut archive, "manifest.b3", checksum(&text).as_bytes());
+    let mut rest = content;
+    for file in manifest.iter().flat_map(|manifest| &manifest.files) {
+        let own;
+        (own, rest) = rest.split_at(usize::try_from(file.bytes).unwrap_or(usize::MAX).min(rest.len()));
+        append(&mut archive, &format!("state/{}", file.name), own);
+    }
+    // The final checksum covers its own header, so append a placeholder first.
+    append(&mut archive, "archive.b3", checksum(b"").as_bytes());
+    let content_start = archive.get_ref().len() - 512;
+    let mut archive = archive.into_inner().expect("writing to memory does not fail");
+    let trailer = checksum(&archive[..content_start]);
+    archive[content_start..][..trailer.len()].copy_from_slice(trailer.as_bytes());
     archive
 }
 
+/// Appends a file, unless tar rejects its path.
+fn append(archive: &mut tar::Builder<Vec<u8>>, path: &str, content: &[u8]) {
+    let mut header = tar::Header::new_gnu();
+    header.set_size(content.len() as u64);
+    let _ = archive.append_data(&mut header, path, content);
+}
+
 /// Sets the checksums of the files in a manifest, if `text` is one.
-fn with_file_checksums(text: &[u8], mut content: &[u8]) -> Option<Vec<u8>> {
+fn with_file_checksums(text: &[u8], mut content: &[u8]) -> Option<Manifest> {
     let mut manifest: Manifest = serde_json::from_slice(text).ok()?;
     for file in &mut manifest.files {
         let bytes = usize::try_from(file.bytes).unwrap_or(usize::MAX).min(content.len());
         let (own, rest) = content.split_at(bytes);
         (file.crc32, content) = (crc32fast::hash(own), rest);
     }
-    serde_json::to_vec(&manifest).ok()
+    Some(manifest)
 }
 
 /// A generated backup survives a round trip.
@@ -155,6 +173,7 @@ fn manifest(contents: &Contents, index: u64) -> Manifest {
         SnapshotFile { name: name.clone(), bytes: content.len() as u64, crc32: crc32fast::hash(&content) }
     });
     Manifest {
+        format: FORMAT,
         cluster_id: "bazaar-0123456789abcdef".into(),
         replica: 2,
         term: 3,

@@ -10,7 +10,7 @@ use crate::{cluster::RELAXED_TIMEOUTS, command::run, ports::Ports, process::bina
 
 /// Blocks with these words need the machines and containers of `tests/e2e/deploy`. All others run here.
 const NOT_RUN: [&str; 5] =
-    ["sudo systemctl ", "sudo install ", "sudo /usr/share/bazaar/", "docker compose ", "deploy/compose/"];
+    ["sudo systemctl ", "sudo install ", "sudo /usr/share/bazaar/", "sudo bazaar ", "docker compose "];
 /// Blocks in these languages are not commands.
 const DATA_LANGUAGES: [&str; 5] = ["json", "python", "toml", "yaml", "text"];
 

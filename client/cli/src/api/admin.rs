@@ -10,14 +10,15 @@ use bazaar_protocol::{
         admin::{Finding, Inventory, ListingReceipt, Transfer},
         headers,
         leases::FrontendStatus,
+        restore::{RESTORE_PATH, RestoreView, SwitchRequest, UPLOAD_PATH, UploadQuery},
     },
     config::{ClusterConfig, ReadConsistency, ReplicaConfig},
     status::raft_view::{EntryView, RaftView, SnapshotStart},
 };
-use bazaar_runtime::{Caller, dns};
+use bazaar_runtime::{Caller, backup::MEDIA_TYPE, dns};
 use bazaar_shop::Listing;
 use futures::future::join_all;
-use reqwest::Response;
+use reqwest::{Body, Response, header::CONTENT_TYPE};
 use serde::{Serialize, de::DeserializeOwned};
 use stock_bazaar::{Reply, http::successful};
 use tokio::time::timeout;
@@ -114,14 +115,32 @@ impl Replica {
         purged.ok_or_else(|| Failure::Broken("the replica did not purge its log".into()))
     }
 
-    /// `GET /admin/backup`. The response body is the backup.
+    /// `POST /admin/backup`. The response body is the backup.
     pub async fn backup(&self) -> Result<Response, Failure> {
-        let request = self.caller.get(self.caller.url(&self.admin, "/admin/backup"));
+        let request = self.caller.post(self.caller.url(&self.admin, "/admin/backup"));
         let response = self
             .while_alive(timeout(WHOLE_STATE_TIMEOUT, dns::send(request)))
             .await?
             .map_err(|_| Failure::Timeout)??;
         successful(response).await
+    }
+
+    /// Reads what the replica has that matters to a restore.
+    pub async fn restore_state(&self) -> Result<RestoreView, Failure> {
+        self.data(&self.admin, RESTORE_PATH, LOOK_TIMEOUT).await
+    }
+
+    /// Sends a backup, and waits until the replica has verified it, however long that takes.
+    pub async fn upload(&self, query: &UploadQuery, backup: Body) -> Result<(), Failure> {
+        let request = self.caller.post(self.caller.url(&self.admin, UPLOAD_PATH)).query(query);
+        // Not `send`, which limits the time until the response.
+        let response = self.while_alive(dns::send(request.header(CONTENT_TYPE, MEDIA_TYPE).body(backup))).await??;
+        successful(response).await.map(drop)
+    }
+
+    /// Makes the replica set its data aside. It responds first, and then restarts.
+    pub async fn switch(&self, request: &SwitchRequest) -> Result<(), Failure> {
+        self.post::<RestoreView>(RESTORE_PATH, request, CHANGE_TIMEOUT).await.map(drop)
     }
 
     /// Asks whether the replica belongs to a cluster or is waiting for `bazaar init`, with `GET /admin/bootstrap`.

@@ -25,7 +25,7 @@ use crate::{
         experiments::{bench, failover, sweep, tour, workload},
         operations::{
             backup::{self, recover, restore},
-            certs, check, cluster, config, init, log, members, ready, setup, status, tokens,
+            certs, check, cluster, config, deploy, init, log, members, ready, setup, status, tokens,
         },
         trading::{account, basket, orders, query, stocks, trade},
     },
@@ -126,6 +126,9 @@ pub enum Command {
     Config(config::ConfigArgs),
     /// Generate multi-host configuration, certificates and tokens.
     Setup(setup::SetupArgs),
+    /// Make a decision for the installation scripts.
+    #[command(hide = true)]
+    Deploy(deploy::DeployArgs),
     /// Create a cluster from replicas with empty data directories.
     Init(init::InitArgs),
     /// Check whether a process is ready, or wait until it is.
@@ -138,9 +141,9 @@ pub enum Command {
     Log(log::LogArgs),
     /// Back up a running replica, or verify a backup.
     Backup(backup::BackupArgs),
-    /// Create a new cluster's data directories from a backup.
+    /// Replace the cluster's data with a backup.
     Restore(restore::RestoreArgs),
-    /// Create a new cluster's data directories from stopped replicas.
+    /// Write a backup from the data directories of stopped replicas.
     Recover(recover::RecoverArgs),
     /// Create, renew or list TLS certificates.
     Certs(certs::CertsArgs),
@@ -161,8 +164,9 @@ impl Command {
         match self {
             // `bazaar cluster` sets up its connections later, because a local cluster may have its own certificates.
             Self::Cluster(_) => Purpose::Files,
-            Self::Certs(_) | Self::Tokens(_) | Self::Restore(_) | Self::Recover(_) | Self::Config(_) => Purpose::Files,
+            Self::Certs(_) | Self::Tokens(_) | Self::Recover(_) | Self::Config(_) => Purpose::Files,
             Self::Setup(_) | Self::Completions(_) | Self::Man(_) => Purpose::Files,
+            Self::Deploy(args) => args.purpose(),
             _ => Purpose::Requests,
         }
     }
@@ -327,6 +331,7 @@ async fn dispatch(context: Context, command: Command) -> Result<()> {
         Command::Cluster(args) => cluster::run(&context, args).await,
         Command::Config(args) => config::run(&context, args).await,
         Command::Setup(args) => setup::run(&context, &args),
+        Command::Deploy(args) => deploy::run(&context, args).await,
         Command::Init(args) => init::run(&context, args).await,
         Command::Ready(args) => ready::run(&context, args).await,
         Command::Members(args) => members::run(&context, args).await,
@@ -403,7 +408,7 @@ mod tests {
         let help = tree().render_help().to_string();
         let listed: Vec<&str> = help.lines().filter_map(|line| line.strip_prefix("  ")?.split(' ').next()).collect();
         for command in tree().get_subcommands() {
-            let expected = usize::from(command.get_name() != "trade");
+            let expected = usize::from(!["trade", "deploy"].contains(&command.get_name()));
             assert_eq!(
                 listed.iter().filter(|name| **name == command.get_name()).count(),
                 expected,
@@ -461,7 +466,8 @@ mod tests {
     fn every_command_has_a_page_with_a_synopsis_and_examples() {
         let directory = tempfile::tempdir().unwrap();
         let names = manual::write_pages(&manual::built(tree()), directory.path()).unwrap();
-        assert_eq!(names.len(), all().iter().filter(|(path, _)| path != "bazaar trade").count());
+        let is_hidden = |path: &str| path == "bazaar trade" || path.starts_with("bazaar deploy");
+        assert_eq!(names.len(), all().iter().filter(|(path, _)| !is_hidden(path)).count());
         assert!(names.iter().any(|name| name == "bazaar-members-add.1"), "{names:?}");
         for name in names {
             let text = std::fs::read_to_string(directory.path().join(&name)).unwrap();

@@ -20,11 +20,10 @@ pub(crate) fn path_of(program: &str) -> Result<PathBuf> {
     Ok(std::env::current_exe().context("cannot find the path of this binary")?.with_file_name(program))
 }
 
-/// Runs a binary to completion and collects its output. It inherits stdin, so that it can read a
-/// backup from a pipe.
+/// Runs a binary to completion and collects its output.
 pub(crate) async fn run(program: &Path, arguments: &[OsString]) -> Result<Output> {
     let mut command = Command::new(program);
-    command.args(arguments).env_remove(BOOTSTRAP_VARIABLE).stdin(Stdio::inherit()).kill_on_drop(true);
+    command.args(arguments).env_remove(BOOTSTRAP_VARIABLE).stdin(Stdio::null()).kill_on_drop(true);
     match command.output().await {
         Err(error) if error.kind() == ErrorKind::NotFound => {
             bail!("{} not found; install all bazaar binaries in the same directory", program.display())
@@ -41,7 +40,7 @@ pub(crate) fn first_error(output: &Output) -> String {
     if error.is_empty() { output.status.to_string() } else { error.to_owned() }
 }
 
-/// Runs `bazaar-order-raft` for an offline job such as `restore`, and parses the JSON that it prints. Only that binary
+/// Runs `bazaar-order-raft` for an offline job such as `recover`, and parses the JSON that it prints. Only that binary
 /// can read and write the databases of stopped replicas.
 pub(crate) async fn run_job<T: DeserializeOwned>(arguments: &[OsString]) -> Result<T> {
     let program = path_of("bazaar-order-raft")?;

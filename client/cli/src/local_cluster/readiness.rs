@@ -85,8 +85,8 @@ impl LocalCluster {
                 .contains(&false)
         {
             bail!(
-                "the data of all replicas is gone; put it back, restore a backup, or start over with: {}",
-                hint::command("cluster reset")
+                "the data of all replicas is gone; put it back, or start over with {} and then restore a backup",
+                hint::command("cluster reset").quoted()
             );
         }
         // An empty replica becomes ready only after the user has made it a member. So stop waiting, and say how.

@@ -21,6 +21,7 @@ use std::{
     sync::{LazyLock, OnceLock},
 };
 
+use bazaar_protocol::ReplicaId;
 use bazaar_protocol::text::{command_parts, shell_word};
 use bazaar_shop::Listing;
 
@@ -106,6 +107,11 @@ pub(crate) fn quoted(words: impl Into<String>) -> String {
 /// other flags.
 pub(crate) fn help(subcommand: &str) -> Command {
     Command { words: subcommand.into(), arguments: "--help".into(), ..Command::default() }
+}
+
+/// The command that replaces replica `id`, which still has the data of the `old` cluster.
+pub(crate) fn replace_old(id: ReplicaId, old: &str) -> Command {
+    command(format!("members replace {id} --discard-orders {old}"))
 }
 
 /// Builds the `bazaar stocks` command that makes this change in the user's cluster.

@@ -26,6 +26,8 @@ pub mod leases;
 #[cfg(feature = "internal")]
 pub mod listings;
 #[cfg(feature = "internal")]
+pub mod restore;
+#[cfg(feature = "internal")]
 pub mod schemas;
 #[cfg(feature = "internal")]
 pub mod stock_list;

@@ -1,20 +1,22 @@
 //! The format of backup files.
 //!
-//! A backup is a snapshot of one replica's state, which is a directory of database files, packed into a single file. It
+//! A backup is a snapshot of one replica's state, which is a directory of database files, packed into a tar archive. It
 //! may sit on a disk for years or travel through a pipe. So it is written and read in one pass, and it carries its own
-//! checksums.
+//! checksums. Its entries have a fixed order:
 //!
 //! ```text
-//! header   "BAZAARBK", format (u32), length of the manifest (u32), manifest (JSON), CRC-32 of all these (u32)
-//! files    the content of each file, in the order of the manifest, which has their sizes and CRC-32
-//! trailer  BLAKE3 of header and files (32 bytes)
+//! manifest.json  where and when it was taken, and the size and CRC-32 of each file
+//! manifest.b3    BLAKE3 of manifest.json, in hexadecimal; this is also the id of the backup
+//! state/NAME     each file, in the order of the manifest
+//! archive.b3     BLAKE3 of all earlier bytes of the archive, in hexadecimal
 //! ```
 //!
-//! Numbers are big-endian. The trailer detects any corruption, and the other checksums locate it. If one bit of the
-//! second file flips, for example, the reader stops after that file and names it in the error.
+//! The last checksum detects any corruption, and the others locate it. If one bit of the second file flips, for
+//! example, the reader stops after that file and names it in the error.
 //!
-//! [`Archive`] produces a backup, and [`read_archive`] verifies and unpacks one. The reader checks all file names
-//! before it creates a file, so a forged backup cannot write outside the target directory.
+//! [`Archive`] produces a backup, and [`Reader`] verifies and unpacks one. The reader accepts only the entries above,
+//! and checks all file names before it creates a file. So a forged backup cannot write outside the target directory,
+//! and tar's links and extensions have no effect.
 
 pub mod overdue;
 #[cfg(test)]
@@ -28,24 +30,36 @@ use std::{
     path::Path,
 };
 
-use bazaar_protocol::{LogPosition, ReplicaId};
+use bazaar_protocol::{LogPosition, ReplicaId, api::cluster_number::is_cluster_id};
 use bazaar_shop::Timestamp;
 use serde::{Deserialize, Serialize};
+use tar::Header;
 
 use crate::storage::snapshot_dir::{SnapshotDir, SnapshotFile, check_manifest};
 
-/// The magic bytes at the start of every backup file.
-pub const MAGIC: [u8; 8] = *b"BAZAARBK";
 /// The file name that selects stdin for reading a backup, or stdout for writing one.
 pub const STANDARD_STREAM: &str = "-";
-const FORMAT: u32 = 1;
+/// The version of the layout above.
+pub const FORMAT: u32 = 2;
+/// The media type of a backup in an HTTP body.
+pub const MEDIA_TYPE: &str = "application/x-tar";
+const MANIFEST: &str = "manifest.json";
+const MANIFEST_CHECKSUM: &str = "manifest.b3";
+const FINAL_CHECKSUM: &str = "archive.b3";
+/// A checksum entry has 64 hexadecimal digits and a newline.
+const CHECKSUM_BYTES: u64 = 65;
+/// A tar archive consists of blocks of this size, and ends with two empty ones.
+const BLOCK_BYTES: usize = 512;
+const END: [u8; 2 * BLOCK_BYTES] = [0; _];
 /// The maximum manifest size for reads and writes, enough for a snapshot with the maximum number of files.
-const MANIFEST_BYTES_MAX: u32 = 64 * 1024 * 1024;
+const MANIFEST_BYTES_MAX: u64 = 16 * 1024 * 1024;
 const READ_BYTES: usize = 256 * 1024;
 
 /// The table of contents of a backup: where and when it was taken, and which files it contains.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
+    /// Always [`FORMAT`].
+    pub format: u32,
     pub cluster_id: String,
     /// The replica that wrote the backup.
     pub replica: ReplicaId,
@@ -72,30 +86,19 @@ pub struct Verified {
     pub manifest: Manifest,
     /// The size of the file.
     pub bytes: u64,
-    /// The BLAKE3 checksum in the trailer, in hexadecimal.
+    /// The BLAKE3 checksum in the last entry, in hexadecimal.
     pub checksum: String,
 }
 
-/// The report of a restore, which creates a new cluster from the data of a backup.
+/// The report of a recovery, which writes a backup from the data directories of stopped replicas.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Restored {
+pub struct Recovered {
+    /// The old cluster. This and the next three fields are those of the backup's [`Manifest`].
     pub cluster_id: String,
-    pub replicas: Vec<ReplicaId>,
-    /// The id of the old cluster. The fields `term`, `index`, `orders` and `digest` also describe the old cluster, and
-    /// have the same meaning as in a [`Manifest`].
-    pub from_cluster_id: String,
-    pub term: u64,
     pub index: u64,
     pub orders: u64,
     pub digest: String,
-}
-
-/// The report of a recovery, which creates a new cluster from the data directories of stopped replicas.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Recovered {
-    #[serde(flatten)]
-    pub restored: Restored,
-    /// Whether the new cluster is certain to have every operation that the old one acknowledged.
+    /// Whether the backup is certain to have every operation that the cluster acknowledged.
     pub complete: bool,
     /// The data directories that were read, starting with the one with the newest log.
     pub sources: Vec<RecoverySource>,
@@ -135,7 +138,7 @@ pub enum ArchiveError {
     Corrupt(String),
     #[error("cannot read the file: {0}")]
     Unreadable(io::Error),
-    #[error("cannot write the restored files: {0}")]
+    #[error("cannot write its files: {0}")]
     Unwritable(io::Error),
 }
 
@@ -184,6 +187,9 @@ impl Sink for NullSink {
 }
 
 /// Reading from an `Archive` produces the bytes of the backup file. One source file is open at a time.
+///
+/// `tar::Builder` writes to its output, so it would need a thread and a pipe for an HTTP response. This type takes only
+/// the headers from that crate.
 #[derive(Debug)]
 pub struct Archive<F: Files> {
     files: F,
@@ -195,8 +201,10 @@ pub struct Archive<F: Files> {
 /// The part of the backup file that an [`Archive`] is currently producing.
 #[derive(Debug)]
 enum Part<R> {
-    Header(Cursor<Vec<u8>>),
-    File(io::Take<R>),
+    /// All bytes up to the content of the next file, or up to that of the final checksum.
+    Framing(Cursor<Vec<u8>>),
+    /// The content of a file, and its size.
+    File(io::Take<R>, u64),
     Trailer(Cursor<Vec<u8>>),
 }
 
@@ -205,39 +213,42 @@ impl<F: Files> Archive<F> {
     /// large.
     pub fn new(manifest: &Manifest, files: F) -> io::Result<Self> {
         check_manifest(&manifest.files)?;
-        Ok(Self {
-            files,
-            remaining: manifest.files.iter().cloned().collect(),
-            part: Part::Header(Cursor::new(header(manifest)?)),
-            hasher: blake3::Hasher::new(),
-        })
+        let text = serde_json::to_vec(manifest).expect("a manifest is plain JSON");
+        if text.len() as u64 > MANIFEST_BYTES_MAX {
+            return Err(io::Error::other("the backup manifest is too large"));
+        }
+        let remaining: VecDeque<_> = manifest.files.iter().cloned().collect();
+        let framing = [manifest_entries(&text)?, next_header(remaining.front())?].concat();
+        Ok(Self { files, remaining, part: Part::Framing(Cursor::new(framing)), hasher: blake3::Hasher::new() })
     }
 
-    /// Advances to the next file, or to the trailer after the last file. Fails if the previous file was shorter than
-    /// the manifest says.
+    /// Returns the part after the current one. Fails if a file was shorter than the manifest says.
     fn next_part(&mut self) -> io::Result<Part<F::File>> {
-        if let Part::File(file) = &self.part
+        Ok(match &self.part {
             // `limit` is the number of bytes that the manifest declares, but that were not read.
-            && file.limit() > 0
-        {
-            let message = format!("a file shrank by {} bytes while being read", file.limit());
-            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, message));
-        }
-        match self.remaining.pop_front() {
-            Some(file) => Ok(Part::File(self.files.open(&file)?.take(file.bytes))),
-            None => Ok(Part::Trailer(Cursor::new(self.hasher.finalize().as_bytes().to_vec()))),
-        }
+            Part::File(file, _) if file.limit() > 0 => {
+                let message = format!("a file shrank by {} bytes while being read", file.limit());
+                return Err(io::Error::new(io::ErrorKind::UnexpectedEof, message));
+            }
+            Part::File(_, bytes) => {
+                Part::Framing(Cursor::new([padding(*bytes), &next_header(self.remaining.front())?].concat()))
+            }
+            Part::Framing(_) | Part::Trailer(_) => match self.remaining.pop_front() {
+                Some(file) => Part::File(self.files.open(&file)?.take(file.bytes), file.bytes),
+                None => Part::Trailer(Cursor::new(trailer(self.hasher.finalize()))),
+            },
+        })
     }
 }
 
 impl<F: Files> Read for Archive<F> {
-    /// Produces the next bytes of the backup: the header, then each file, then the trailer. All bytes before the
-    /// trailer are also hashed, because the trailer is their checksum.
+    /// Produces the next bytes of the backup. All bytes before the trailer are also hashed, because the trailer is their
+    /// checksum.
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while !buffer.is_empty() {
             let read = match &mut self.part {
-                Part::Header(header) => header.read(buffer)?,
-                Part::File(file) => file.read(buffer)?,
+                Part::Framing(framing) => framing.read(buffer)?,
+                Part::File(file, _) => file.read(buffer)?,
                 Part::Trailer(trailer) => return trailer.read(buffer),
             };
             if read > 0 {
@@ -250,15 +261,48 @@ impl<F: Files> Read for Archive<F> {
     }
 }
 
-/// Encodes the header of a backup file, including its checksum.
-fn header(manifest: &Manifest) -> io::Result<Vec<u8>> {
-    let manifest = serde_json::to_vec(manifest).expect("a manifest is plain JSON");
-    let length = u32::try_from(manifest.len()).ok().filter(|length| *length <= MANIFEST_BYTES_MAX);
-    let length = length.ok_or_else(|| io::Error::other("the backup manifest is too large"))?;
-    let mut header = [&MAGIC[..], &FORMAT.to_be_bytes(), &length.to_be_bytes(), &manifest].concat();
-    let crc32 = crc32fast::hash(&header);
-    header.extend_from_slice(&crc32.to_be_bytes());
-    Ok(header)
+/// The tar header of a regular file that only its owner may read.
+fn header(path: &str, bytes: u64) -> io::Result<Vec<u8>> {
+    let mut header = Header::new_gnu();
+    header.set_path(path)?;
+    header.set_entry_type(tar::EntryType::Regular);
+    header.set_size(bytes);
+    header.set_mode(0o600);
+    header.set_uid(0);
+    header.set_gid(0);
+    header.set_cksum();
+    Ok(header.as_bytes().to_vec())
+}
+
+/// The header of `file`, or that of the final checksum if no file is left.
+fn next_header(file: Option<&SnapshotFile>) -> io::Result<Vec<u8>> {
+    file.map_or_else(|| header(FINAL_CHECKSUM, CHECKSUM_BYTES), |file| header(&path_of(file), file.bytes))
+}
+
+fn path_of(file: &SnapshotFile) -> String {
+    format!("state/{}", file.name)
+}
+
+/// The zeros that fill the last block of an entry with this size.
+fn padding(bytes: u64) -> &'static [u8] {
+    &END[..(bytes.wrapping_neg() % BLOCK_BYTES as u64) as usize]
+}
+
+/// The content of a checksum entry, with its padding.
+fn checksum_block(hash: blake3::Hash) -> Vec<u8> {
+    [hash.to_hex().as_bytes(), b"\n", padding(CHECKSUM_BYTES)].concat()
+}
+
+/// The first two entries of a backup whose manifest is `text`.
+fn manifest_entries(text: &[u8]) -> io::Result<Vec<u8>> {
+    let bytes = text.len() as u64;
+    let checksum = [header(MANIFEST_CHECKSUM, CHECKSUM_BYTES)?, checksum_block(blake3::hash(text))].concat();
+    Ok([&header(MANIFEST, bytes)?, text, padding(bytes), &checksum].concat())
+}
+
+/// The last bytes of a backup, if the earlier ones have this hash.
+fn trailer(hash: blake3::Hash) -> Vec<u8> {
+    [&checksum_block(hash)[..], &END].concat()
 }
 
 /// Opens a backup file, or stdin for [`STANDARD_STREAM`].
@@ -272,63 +316,101 @@ pub fn open_backup(path: &Path) -> io::Result<File> {
 
 /// Reads and verifies a backup, and writes its files to `sink`. If this fails, the written files must not be used.
 pub fn read_archive<S: Sink>(input: impl Read, sink: &mut S) -> Result<Verified, ArchiveError> {
-    let mut input = Input { inner: input, hasher: blake3::Hasher::new(), bytes: 0 };
-    let manifest = read_header(&mut input)?;
-    let mut buffer = vec![0; READ_BYTES];
-    for file in &manifest.files {
-        read_file(&mut input, file, sink, &mut buffer)?;
-    }
-    let expected = input.hasher.finalize();
-    let mut trailer = [0; blake3::OUT_LEN];
-    input.read_all(&mut trailer, "the final checksum")?;
-    if trailer != *expected.as_bytes() {
-        return Err(ArchiveError::Corrupt("final checksum mismatch".into()));
-    }
-    // Try to read one more byte, to check that the input ends here.
-    if input.read_some(&mut [0])? > 0 {
-        return Err(ArchiveError::Corrupt("trailing bytes after the final checksum".into()));
-    }
-    Ok(Verified { manifest, bytes: input.bytes, checksum: expected.to_hex().to_string() })
+    Reader::open(input)?.unpack(sink)
 }
 
-/// Reads and checks the header of a backup, and returns its manifest. The files after the header are not verified.
-pub fn read_manifest(input: impl Read) -> Result<Manifest, ArchiveError> {
-    read_header(&mut Input { inner: input, hasher: blake3::Hasher::new(), bytes: 0 })
+/// A backup whose manifest has been read and verified.
+#[derive(Debug)]
+pub struct Reader<R> {
+    input: Input<R>,
+    manifest: Manifest,
+    id: String,
 }
 
-/// Reads the header, and checks its format, its checksum and the file names in its manifest.
-fn read_header(input: &mut Input<impl Read>) -> Result<Manifest, ArchiveError> {
-    let mut magic = [0; MAGIC.len()];
-    let found = input.read_up_to(&mut magic)?;
-    // Compare only the bytes that exist, so that a very short backup is reported as truncated rather than as the wrong
-    // file type.
-    if magic[..found] != MAGIC[..found] {
-        return Err(ArchiveError::Foreign);
+impl<R: Read> Reader<R> {
+    /// Reads the manifest and its checksum, and nothing after them. All text in a manifest that passes is safe to print.
+    pub fn open(input: R) -> Result<Self, ArchiveError> {
+        let mut input = Input { inner: input, hasher: blake3::Hasher::new(), bytes: 0 };
+        // A tar archive starts with the name of its first entry. Compare only the bytes that exist, so that a very short
+        // backup is reported as truncated rather than as the wrong file type.
+        let mut block = [0; BLOCK_BYTES];
+        let found = input.read_up_to(&mut block)?;
+        if !MANIFEST.as_bytes().starts_with(&block[..found.min(MANIFEST.len())]) {
+            return Err(ArchiveError::Foreign);
+        }
+        input.read_all(&mut block[found..], "the manifest")?;
+        let bytes = size_in(&block, MANIFEST)?;
+        if bytes > MANIFEST_BYTES_MAX {
+            return Err(ArchiveError::Corrupt("the manifest is too large".into()));
+        }
+        let mut text = vec![0; bytes as usize];
+        input.read_all(&mut text, "the manifest")?;
+        input.skip_padding(bytes, "the manifest")?;
+        let hash = blake3::hash(&text);
+        input.expect_header(MANIFEST_CHECKSUM, CHECKSUM_BYTES)?;
+        input.expect(&checksum_block(hash), "the manifest's checksum")?;
+        Ok(Self { input, manifest: parse_manifest(&text)?, id: hash.to_hex().to_string() })
     }
-    if found < magic.len() {
-        return Err(truncated_header());
+
+    pub fn manifest(&self) -> &Manifest {
+        &self.manifest
     }
-    let format = input.read_u32()?;
-    let length = input.read_u32()?;
+
+    /// Identifies this backup. The manifest has the time and the checksums of all files, so its hash is enough.
+    pub fn id(&self) -> &str {
+        &self.id
+    }
+
+    /// Verifies the rest, and writes the files to `sink`. If this fails, the written files must not be used.
+    pub fn unpack<S: Sink>(self, sink: &mut S) -> Result<Verified, ArchiveError> {
+        let Self { mut input, manifest, .. } = self;
+        let mut buffer = vec![0; READ_BYTES];
+        for file in &manifest.files {
+            input.expect_header(&path_of(file), file.bytes)?;
+            read_file(&mut input, file, sink, &mut buffer)?;
+            input.skip_padding(file.bytes, &format!("file '{}'", file.name))?;
+        }
+        input.expect_header(FINAL_CHECKSUM, CHECKSUM_BYTES)?;
+        let checksum = input.hasher.finalize();
+        input.expect(&trailer(checksum), "the final checksum")?;
+        // Try to read one more byte, to check that the input ends here.
+        if input.read_some(&mut [0])? > 0 {
+            return Err(ArchiveError::Corrupt("trailing bytes after the final checksum".into()));
+        }
+        Ok(Verified { manifest, bytes: input.bytes, checksum: checksum.to_hex().to_string() })
+    }
+}
+
+/// The size of the entry with this header, which must be an intact one for `path`.
+fn size_in(block: &[u8; BLOCK_BYTES], path: &str) -> Result<u64, ArchiveError> {
+    let header = Header::from_byte_slice(block);
+    let mut intact = header.clone();
+    intact.set_cksum();
+    let is_expected = header.cksum().ok() == intact.cksum().ok() && *header.path_bytes() == *path.as_bytes();
+    header.entry_size().ok().filter(|_| is_expected).ok_or_else(|| invalid_header(path))
+}
+
+fn invalid_header(path: &str) -> ArchiveError {
+    ArchiveError::Corrupt(format!("invalid tar header for '{path}'"))
+}
+
+/// Parses a manifest, and checks its format and all text in it.
+fn parse_manifest(text: &[u8]) -> Result<Manifest, ArchiveError> {
+    /// A later format may have other fields.
+    #[derive(Deserialize)]
+    struct AnyFormat {
+        format: u32,
+    }
+    let corrupt = |why: &dyn std::fmt::Display| ArchiveError::Corrupt(format!("invalid manifest: {why}"));
+    let AnyFormat { format } = serde_json::from_slice(text).map_err(|error| corrupt(&error))?;
     if format != FORMAT {
         return Err(ArchiveError::OtherFormat(format));
     }
-    if length > MANIFEST_BYTES_MAX {
-        return Err(ArchiveError::Corrupt("the manifest is too large".into()));
-    }
-    let mut text = Vec::new();
-    // `length` may be corrupt, so allocate memory only for bytes that exist.
-    let read = input.by_ref().take(length.into()).read_to_end(&mut text).map_err(ArchiveError::Unreadable)?;
-    if read < length as usize {
-        return Err(truncated_header());
-    }
-    let header = [&MAGIC[..], &format.to_be_bytes(), &length.to_be_bytes(), &text].concat();
-    if input.read_u32()? != crc32fast::hash(&header) {
-        return Err(ArchiveError::Corrupt("header checksum mismatch".into()));
-    }
-    let corrupt = |error: &dyn std::error::Error| ArchiveError::Corrupt(format!("invalid manifest: {error}"));
-    let manifest: Manifest = serde_json::from_slice(&text).map_err(|error| corrupt(&error))?;
+    let manifest: Manifest = serde_json::from_slice(text).map_err(|error| corrupt(&error))?;
     check_manifest(&manifest.files).map_err(|error| corrupt(&error))?;
+    if !is_cluster_id(&manifest.cluster_id) || !manifest.digest.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        return Err(corrupt(&"the cluster id or the digest has invalid characters"));
+    }
     Ok(manifest)
 }
 
@@ -363,11 +445,8 @@ fn read_file<S: Sink>(
     }
 }
 
-fn truncated_header() -> ArchiveError {
-    ArchiveError::Truncated("the header".into())
-}
-
 /// Counts and hashes the bytes that are read.
+#[derive(Debug)]
 struct Input<R> {
     inner: R,
     hasher: blake3::Hasher,
@@ -412,10 +491,22 @@ impl<R: Read> Input<R> {
         if found == buffer.len() { Ok(()) } else { Err(ArchiveError::Truncated(part.into())) }
     }
 
-    /// Reads one big-endian integer from the header.
-    fn read_u32(&mut self) -> Result<u32, ArchiveError> {
-        let mut bytes = [0; 4];
-        self.read_all(&mut bytes, "the header")?;
-        Ok(u32::from_be_bytes(bytes))
+    /// Reads the header of the entry that must come next.
+    fn expect_header(&mut self, path: &str, bytes: u64) -> Result<(), ArchiveError> {
+        let mut block = [0; BLOCK_BYTES];
+        self.read_all(&mut block, &format!("the header of '{path}'"))?;
+        if size_in(&block, path)? == bytes { Ok(()) } else { Err(invalid_header(path)) }
+    }
+
+    /// Reads a `part` of the archive that must have exactly the `expected` bytes.
+    fn expect(&mut self, expected: &[u8], part: &str) -> Result<(), ArchiveError> {
+        let mut found = vec![0; expected.len()];
+        self.read_all(&mut found, part)?;
+        if found == expected { Ok(()) } else { Err(ArchiveError::Corrupt(format!("{part} does not match"))) }
+    }
+
+    /// Reads the padding after an entry of this size. The final checksum covers it.
+    fn skip_padding(&mut self, bytes: u64, part: &str) -> Result<(), ArchiveError> {
+        self.read_all(&mut [0; BLOCK_BYTES][..padding(bytes).len()], part)
     }
 }

@@ -56,6 +56,7 @@ fn manifest_of(contents: &Contents) -> Manifest {
         crc32: crc32fast::hash(content),
     });
     Manifest {
+        format: FORMAT,
         cluster_id: "c".into(),
         replica: 2,
         term: 3,
@@ -79,29 +80,52 @@ fn small() -> Vec<u8> {
     archive_of(&contents.map(|(name, text)| (name.to_owned(), text.as_bytes().to_vec())).into())
 }
 
+/// A backup with this manifest, up to the first file.
+fn start_with(manifest: &Manifest) -> Vec<u8> {
+    manifest_entries(&serde_json::to_vec(manifest).unwrap()).unwrap()
+}
+
 #[test]
-fn every_flipped_byte_is_detected() {
+fn every_flipped_byte_is_detected_and_one_in_a_file_is_located() {
     let archive = small();
-    let manifest = read_archive(&archive[..], &mut NullSink).unwrap().manifest;
-    let files_start = header(&manifest).unwrap().len();
-    let files_end = archive.len() - blake3::OUT_LEN;
+    let orders = archive.windows(11).position(|window| window == b"some orders").unwrap();
     for position in 0..archive.len() {
-        for flip in [0x01, 0x20, 0x80, 0xff] {
+        for flip in [0x01, 0x20, 0x80] {
             let mut flipped = archive.clone();
             flipped[position] ^= flip;
             let error = read_archive(&flipped[..], &mut NullSink).err().map(|error| error.to_string());
             let error = error.unwrap_or_else(|| panic!("byte {position} ^ {flip:02x} is not detected"));
-            let reasons: &[&str] = match position {
-                0..8 => &["not a bazaar backup"],
-                8..12 => &["is not supported"],
-                // The manifest length.
-                12..16 => &["the manifest is too large", "the file ends in the header", "header checksum mismatch"],
-                _ if position < files_start => &["header checksum mismatch"],
-                _ if position < files_end => &["checksum mismatch in file"],
-                _ => &["final checksum mismatch"],
+            let reason = match position {
+                0..13 => "not a bazaar backup",
+                _ if (orders..orders + 11).contains(&position) => "corrupt: checksum mismatch in file '000012.sst'",
+                _ => "corrupt: ",
             };
-            assert!(reasons.iter().any(|reason| error.contains(reason)), "byte {position} ^ {flip:02x}: {error}");
+            assert!(error.starts_with(reason), "byte {position} ^ {flip:02x}: {error}");
         }
+    }
+}
+
+#[test]
+fn a_backup_is_an_ordinary_tar_archive_with_the_manifest_first() {
+    let bytes = small();
+    let mut archive = tar::Archive::new(&bytes[..]);
+    let paths: Vec<_> = archive.entries().unwrap().map(|entry| entry.unwrap().path().unwrap().into_owned()).collect();
+    let expected = ["manifest.json", "manifest.b3", "state/000012.sst", "state/CURRENT", "state/empty", "archive.b3"];
+    assert_eq!(paths, expected.map(Path::new));
+}
+
+#[test]
+fn no_escape_sequence_in_a_manifest_passes_or_reaches_the_error() {
+    let (intact, escape) = (manifest_of(&Contents::new()), || "x\x1b[2J".to_owned());
+    let file = SnapshotFile { name: escape(), bytes: 0, crc32: 0 };
+    for forged in [
+        start_with(&Manifest { cluster_id: escape(), ..intact.clone() }),
+        start_with(&Manifest { digest: escape(), ..intact.clone() }),
+        start_with(&Manifest { files: vec![file], ..intact }),
+        manifest_entries(br#"{"format": "\u001b[2J"}"#).unwrap(),
+    ] {
+        let error = Reader::open(&forged[..]).unwrap_err().to_string();
+        assert!(error.starts_with("corrupt: invalid manifest") && !error.contains('\x1b'), "{error:?}");
     }
 }
 
@@ -126,10 +150,9 @@ fn bytes_after_the_end_are_rejected() {
 fn other_files_and_unknown_formats_are_reported() {
     let error = read_archive(&b"letters"[..], &mut NullSink).unwrap_err();
     assert!(matches!(error, ArchiveError::Foreign), "{error}");
-    let mut newer = small();
-    newer[11] = 2;
+    let newer = manifest_entries(br#"{"format": 3}"#).unwrap();
     let error = read_archive(&newer[..], &mut NullSink).unwrap_err().to_string();
-    assert!(error.contains("format 2 is not supported"), "{error}");
+    assert!(error.contains("format 3 is not supported"), "{error}");
 }
 
 #[test]
@@ -147,8 +170,7 @@ fn file_names_with_paths_are_neither_written_nor_read() {
     let reason = "invalid file name \"../x\"";
     let error = Archive::new(&manifest_of(&contents), &contents).unwrap_err();
     assert!(error.to_string().ends_with(reason), "{error}");
-    let mut archive = header(&manifest_of(&contents)).unwrap();
-    archive.push(b'1');
+    let archive = start_with(&manifest_of(&contents));
     let error = read_archive(&archive[..], &mut NullSink).unwrap_err();
     assert!(matches!(&error, ArchiveError::Corrupt(why) if why.ends_with(reason)), "{error}");
 }
@@ -156,11 +178,11 @@ fn file_names_with_paths_are_neither_written_nor_read() {
 #[test]
 fn a_manifest_above_the_limit_is_rejected_before_it_is_read() {
     for (length, reason) in [
-        (MANIFEST_BYTES_MAX, "truncated: the file ends in the header"),
+        (MANIFEST_BYTES_MAX, "truncated: the file ends in the manifest"),
         (MANIFEST_BYTES_MAX + 1, "corrupt: the manifest is too large"),
     ] {
-        let start = [&MAGIC[..], &FORMAT.to_be_bytes(), &length.to_be_bytes()].concat();
-        assert_eq!(read_manifest(&start[..]).unwrap_err().to_string(), reason);
+        let start = header(MANIFEST, length).unwrap();
+        assert_eq!(Reader::open(&start[..]).unwrap_err().to_string(), reason);
     }
 }
 

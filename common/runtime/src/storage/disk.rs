@@ -5,12 +5,16 @@
 
 use std::{
     fs::{self, File},
+    io,
     path::{Path, PathBuf},
 };
 
 use serde::{Deserialize, Serialize};
 
-use crate::telemetry::warnings::{self, Topic};
+use crate::telemetry::{
+    process::require_space,
+    warnings::{self, Topic},
+};
 
 const RESERVE_BYTES_MAX: u64 = 256 << 20;
 /// The maximum number of bytes that one RocksDB compaction writes before it deletes its input, with our settings.
@@ -110,6 +114,12 @@ pub const INFO_LOG_BYTES_MAX: usize = 1 << 20;
 pub fn has_room_for_replica(directory: &Path, stored: u64) -> bool {
     // A disk of unknown size counts as having enough space.
     Space::of(directory).is_none_or(|space| space.room(stored, Reserve::Allocated) == Room::Enough)
+}
+
+/// Fails unless the disk of `directory` can take `bytes` more, and still lets a replica accept trades. This call blocks.
+pub fn require_room(directory: &Path, bytes: u64) -> io::Result<()> {
+    let Some(space) = Space::of(directory) else { return Ok(()) };
+    require_space(directory, bytes.saturating_add(space.margin(bytes)))
 }
 
 /// Warns if the disk of `directory` is nearly full. This is for a process that keeps no reserve. This call blocks.

@@ -1,4 +1,4 @@
-//! Creates a new cluster from the data directories of stopped replicas, without changing them.
+//! Writes a backup from the data directories of stopped replicas, without changing them.
 //!
 //! A recovery does what an election would do. Every state holds only committed entries, so it starts from the newest
 //! readable state and fills in corrupt ranges from the other states. The later entries come from the newest log,
@@ -11,18 +11,22 @@ mod tests;
 use std::{
     cmp::Reverse,
     collections::BTreeSet,
-    fs,
+    fs::{self, File},
+    io,
+    os::unix::fs::OpenOptionsExt as _,
     path::{Path, PathBuf},
+    slice,
 };
 
 use anyhow::{Context, Result, bail, ensure};
-use bazaar_protocol::{ReplicaId, config::ClusterConfig};
+use bazaar_protocol::{ReplicaId, api::restore::OrderCount};
 use bazaar_runtime::{
-    backup::{Recovered, RecoverySource},
-    storage::data_dir::{DataDir, has_marker},
+    backup::{Archive, Recovered, RecoverySource},
+    storage::data_dir::{DataDir, has_marker, make_private},
+    telemetry::process::require_space,
 };
 
-use super::restore::DraftDir;
+use super::manifest::describe;
 use crate::{
     membership::{identity::Identity, is_quorum},
     raft::{
@@ -33,6 +37,7 @@ use crate::{
         },
         types::{Entry, LogId, RaftId, StoredMembership},
     },
+    snapshot_dir::SnapshotDir,
     state_machine::{
         ReplicatedState,
         salvage::assemble,
@@ -109,36 +114,39 @@ fn corruption_of(data: &Path, log: &Result<SalvagedLog>) -> Option<String> {
     }
 }
 
-/// Recovers a cluster from `directories`, the data directories of its stopped replicas. Creates the directory `data`
-/// with one data directory for each replica in `config`, which form a new cluster. `data` must be missing or empty; if
-/// this fails, it is unchanged. Blocks.
+/// Writes the file `backup`, which must not exist, from `directories`, the data directories of a cluster's stopped
+/// replicas. If this fails, it leaves no files behind. Blocks.
 ///
 /// # Errors
 /// If a directory is in use, if the directories belong to different clusters or hold different orders, or if nothing in
 /// them can be used. Missing entries are not an error: the result lists them.
-pub fn recover(directories: &[PathBuf], data: &Path, config: &ClusterConfig) -> Result<Recovered> {
+pub fn recover(directories: &[PathBuf], backup: &Path) -> Result<Recovered> {
     let mut sources = directories.iter().map(|path| StoppedReplica::open(path)).collect::<Result<Vec<_>>>()?;
     // The newest log comes first: by term, then by index. A longer log of an older term ends in entries that were never
     // committed.
     sources.sort_by_key(|source| Reverse(source.log_end()));
-    let from_cluster_id = common_cluster(&sources)?;
+    let cluster_id = common_cluster(&sources)?.unwrap_or("unknown");
     let named = directories.iter().map(fs::canonicalize).collect::<Result<Vec<_>, _>>()?;
-    // The sources may be the last copies, so nothing is written into them. `data` need not exist yet, so resolve
+    // The sources may be the last copies, so nothing is written into them. `backup` does not exist yet, so resolve
     // symlinks in its nearest existing parent.
-    let existing = std::path::absolute(data)?.ancestors().find_map(|path| path.canonicalize().ok());
+    let existing = std::path::absolute(backup)?.ancestors().find_map(|path| path.canonicalize().ok());
     let is_inside = existing.is_some_and(|path| named.iter().any(|source| path.starts_with(source)));
-    ensure!(!is_inside, "{} is inside a directory to recover from; choose another --data", data.display());
-    let draft = DraftDir::begin(data)?;
+    ensure!(!is_inside, "{} is inside a directory to recover from; choose another file", backup.display());
+    ensure!(backup.symlink_metadata().is_err(), "{} already exists; choose another file", backup.display());
+    let draft = backup.with_added_extension("partial");
+    ensure!(!draft.exists(), "{} exists; if no other recovery is running, delete it and try again", draft.display());
+    let draft = Scratch::create(draft)?;
 
     let mut skipped = unnamed_subdirectories(&named);
     let states = find_states(&sources, &mut skipped);
-    let work = draft.path().join("replayed");
+    let work = draft.0.join("replayed");
     // If no state is usable, nothing is copied and the replay starts from an empty state. That works if a log still
     // starts at index 0.
     copy_newest(
         &states,
         &Generations::open(&work)?.current()?,
-        |bytes| draft.require_space(bytes, config),
+        // The state is copied once, and then written to the backup.
+        |bytes| require_space(&draft.0, bytes.saturating_mul(2)).context("cannot write the backup"),
         &mut skipped,
     )?;
     let state = ReplicatedState::open(&work)?;
@@ -159,9 +167,13 @@ pub fn recover(directories: &[PathBuf], data: &Path, config: &ClusterConfig) -> 
         );
     }
     let last_order_time = db.order(state.totals().orders)?.map(|order| order.time);
-    db.checkpoint(&draft.state().path)?;
+    let checkpoint = SnapshotDir { path: draft.0.join("checkpoint") };
+    db.checkpoint(&checkpoint.path)?;
     drop((db, state));
-    fs::remove_dir_all(&work).with_context(|| format!("cannot delete {}", work.display()))?;
+    let newest_replica = sources.iter().find_map(|source| source.id).map_or(0, |id| id.replica);
+    let manifest = describe(&checkpoint, cluster_id, newest_replica)?;
+    let written = write_file(Archive::new(&manifest, checkpoint)?, &draft.0.join("backup"), backup);
+    written.with_context(|| format!("cannot write {}", backup.display()))?;
 
     let (has_majority, unread_voters) = count_voters(&sources, &membership);
     let mut newest = logs.iter().filter_map(|log| log.end).chain(committed).max();
@@ -172,7 +184,10 @@ pub fn recover(directories: &[PathBuf], data: &Path, config: &ClusterConfig) -> 
     // A later entry once existed, but the replay did not reach it: no log has the entries in between.
     let lost_through = if newest > last_applied { newest.map(position) } else { None };
     Ok(Recovered {
-        restored: draft.create_cluster(from_cluster_id.unwrap_or("unknown").to_owned(), config)?,
+        cluster_id: manifest.cluster_id,
+        index: manifest.index,
+        orders: manifest.orders,
+        digest: manifest.digest,
         complete: has_majority && lost_through.is_none(),
         sources: sources.iter().map(StoppedReplica::report).collect(),
         skipped,
@@ -181,6 +196,81 @@ pub fn recover(directories: &[PathBuf], data: &Path, config: &ClusterConfig) -> 
         committed_orders,
         last_order_time,
     })
+}
+
+/// Writes `content` to `draft`, and durably renames that to `file`. Only its owner may read it.
+fn write_file(mut content: impl io::Read, draft: &Path, file: &Path) -> io::Result<()> {
+    let mut output = File::options().write(true).create_new(true).mode(0o600).open(draft)?;
+    io::copy(&mut content, &mut output)?;
+    output.sync_all()?;
+    fs::rename(draft, file)?;
+    File::open(std::path::absolute(file)?.parent().expect("a file is in a directory"))?.sync_all()
+}
+
+/// A directory for intermediate files. It is deleted on drop, but remains after a crash.
+struct Scratch(PathBuf);
+
+impl Scratch {
+    fn create(path: PathBuf) -> Result<Self> {
+        make_private(&path).with_context(|| format!("cannot create {}", path.display()))?;
+        Ok(Self(path))
+    }
+}
+
+impl Drop for Scratch {
+    fn drop(&mut self) {
+        if let Err(error) = fs::remove_dir_all(&self.0) {
+            tracing::warn!(directory = %self.0.display(), %error, "cannot delete intermediate files");
+        }
+    }
+}
+
+/// Counts the orders that a recovery from the data directory `old` would find, and how many of them `backup` lacks.
+/// Works in the directory `scratch`, which must be on the same file system. Fails if `old` is corrupt. Blocks.
+///
+/// The new cluster waits for this, so it links the files of the state instead of copying and checking their rows.
+pub(super) fn count_orders(old: &Path, backup: &StateDb, scratch: &Path) -> Result<OrderCount> {
+    let source = StoppedReplica::open(old)?;
+    let (Some(log), None) = (&source.log, &source.corruption) else { bail!("its log is corrupt") };
+    if scratch.exists() {
+        fs::remove_dir_all(scratch)?;
+    }
+    let scratch = Scratch::create(scratch.to_owned())?;
+    if let Some((_, newest)) = find_states(slice::from_ref(&source), &mut Vec::new()).first() {
+        link_database(newest, &Generations::open(&scratch.0)?.current()?)?;
+    }
+    let state = ReplicatedState::open(&scratch.0)?;
+    replay(&state, &[log], None, &mut Vec::new())?;
+    let db = state.flush_db()?;
+    let last = db.position()?.last_applied.filter(|last| Some(*last) >= log.end).context("its log has a gap")?;
+    let total = db.totals()?.orders;
+    // Comparing the counts is not enough, because a restored cluster reuses order numbers. So this is a binary search
+    // for the last order up to which the digests are equal.
+    let (mut shared, mut shared_max) = (0, total.min(backup.totals()?.orders));
+    while shared < shared_max {
+        let number = (shared + shared_max).div_ceil(2);
+        if db.digest_at(number)? == backup.digest_at(number)? {
+            shared = number;
+        } else {
+            shared_max = number - 1;
+        }
+    }
+    Ok(OrderCount { log_end: position(last), total, not_in_backup: total - shared })
+}
+
+/// Makes a database that can be changed without affecting the one in `from`. RocksDB never modifies a table file, so
+/// the two can share those.
+fn link_database(from: &Path, to: &Path) -> io::Result<()> {
+    fs::create_dir(to)?;
+    for entry in fs::read_dir(from)? {
+        let name = entry?.file_name();
+        if Path::new(&name).extension().is_some_and(|extension| extension == "sst") {
+            fs::hard_link(from.join(&name), to.join(&name))?;
+        } else {
+            fs::copy(from.join(&name), to.join(&name))?;
+        }
+    }
+    Ok(())
 }
 
 /// The sources' cluster id; `None` if none of them has a readable one. Fails if they belong to different clusters.

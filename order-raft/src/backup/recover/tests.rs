@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, os::unix::fs::MetadataExt as _, time::SystemTime};
 
+use bazaar_runtime::backup::read_archive;
 use bazaar_shop::{Cents, Command, Listing, ListingChange, Quantity, Side, Trade};
 use futures::executor::block_on;
 use openraft::{
@@ -12,8 +13,7 @@ use tempfile::TempDir;
 
 use super::*;
 use crate::{
-    backup::tests::{config, without_position},
-    membership::bootstrap::initial_members,
+    backup::{manifest::check_content, tests::without_position},
     raft::{
         log_store::{LogOwner, LogStore, test_entries::log_id},
         types::{LogCommand, Member},
@@ -94,13 +94,23 @@ impl Disks {
             block_on(store.purge(log.0[purged].log_id)).unwrap();
         }
         block_on(store.close()).unwrap();
-        Identity::create_restored(&root, id.replica, cluster.into()).unwrap();
+        Identity::create_restored(&root, id, cluster.into()).unwrap();
         root
     }
 
     fn recover(&self, directories: &[&PathBuf]) -> Result<Recovered> {
-        let _ = fs::remove_dir_all(self.path("new"));
-        recover(&directories.iter().copied().cloned().collect::<Vec<_>>(), &self.path("new"), &config())
+        let _ = fs::remove_file(self.path("new"));
+        let recovered = recover(&directories.iter().copied().cloned().collect::<Vec<_>>(), &self.path("new"));
+        assert!(!self.path("new.partial").exists());
+        recovered
+    }
+
+    /// The state in the backup that the last recovery has written.
+    fn recovered_state(&self) -> StateDb {
+        let mut unpacked = SnapshotDir { path: TempDir::new_in(self.0.path()).unwrap().keep() };
+        let manifest = read_archive(File::open(self.path("new")).unwrap(), &mut unpacked).unwrap().manifest;
+        check_content(&unpacked, &manifest).unwrap();
+        StateDb::open_read_only(&unpacked.path).unwrap()
     }
 
     /// Recovers, and checks that the result has the same rows as a replica that has applied `expected`.
@@ -109,12 +119,8 @@ impl Disks {
         let directory = TempDir::new().unwrap();
         let model = ReplicatedState::open(directory.path()).unwrap();
         model.apply(&expected.0.iter().collect::<Vec<_>>()).unwrap();
-        let new = ReplicatedState::open(&self.path("new/replica-1")).unwrap();
-        assert!(
-            without_position(&new.flush_db().unwrap()) == without_position(&model.flush_db().unwrap()),
-            "{recovered:?}"
-        );
-        assert!(new.members().eq(initial_members(&config()).into_values()));
+        let expected = without_position(&model.flush_db().unwrap());
+        assert!(without_position(&self.recovered_state()) == expected, "{recovered:?}");
         recovered
     }
 
@@ -159,10 +165,35 @@ fn one_survivor_gives_its_whole_log_and_stays_untouched() {
     let before = files(&survivor);
     let recovered = disks.recovers(&[&survivor], &log);
     assert_eq!((recovered.complete, recovered.unread_voters), (false, [1, 3].into()));
-    assert_eq!((recovered.committed_orders, recovered.restored.orders, recovered.lost_through), (3, 8, None));
-    let error = recover(std::slice::from_ref(&survivor), &survivor.join("new"), &config()).unwrap_err().to_string();
-    assert!(error.ends_with("is inside a directory to recover from; choose another --data"), "{error}");
+    assert_eq!((recovered.committed_orders, recovered.orders, recovered.lost_through), (3, 8, None));
+    let error = recover(slice::from_ref(&survivor), &survivor.join("new")).unwrap_err().to_string();
+    assert!(error.ends_with("is inside a directory to recover from; choose another file"), "{error}");
+    let error = recover(slice::from_ref(&survivor), &disks.path("new")).unwrap_err().to_string();
+    assert!(error.ends_with("already exists; choose another file"), "{error}");
     assert!(files(&survivor) == before);
+}
+
+#[test]
+fn the_count_of_old_orders_includes_the_log_and_compares_histories() {
+    let disks = Disks::new();
+    let shared = Log::new().buys(1, 3);
+    let backed_up = shared.buys(1, 2);
+    disks.recover(&[&disks.replica(1, &backed_up)]).unwrap();
+    let backup = disks.recovered_state();
+    for (what, log, expected) in [
+        ("the same orders", backed_up.clone(), (5, 0)),
+        ("fewer orders", shared.clone(), (3, 0)),
+        ("later orders, which only the log has", backed_up.buys(1, 4), (9, 4)),
+        ("as many orders, of which two differ", shared.buys(2, 2), (5, 2)),
+        ("another history", Log::new().buys(2, 7), (7, 7)),
+    ] {
+        let old = disks.purged(1, &log, 2);
+        let contents = || files(&old).into_iter().map(|(path, (bytes, ..))| (path, bytes)).collect::<Vec<_>>();
+        let before = contents();
+        let count = count_orders(&old, &backup, &disks.path("scratch")).unwrap();
+        assert_eq!((count.total, count.not_in_backup), expected, "{what}");
+        assert!(contents() == before && !disks.path("scratch").exists(), "{what}");
+    }
 }
 
 #[test]
@@ -280,13 +311,9 @@ fn no_corruption_in_one_file_spoils_a_recovery_that_has_an_intact_directory() {
     // Reopening the log moves its entries from the write-ahead log to SST files.
     drop(LogStore::open(&corrupt.join(LOG_DIRECTORY), |_| {}).unwrap());
     fs::remove_dir_all(corrupt.join("snapshots")).unwrap();
-    // Creating databases dominates the run time, so compute the expected rows once and recover to a single replica.
+    // Creating databases dominates the run time, so compute the expected rows once.
     disks.recovers(&[&intact], &log);
-    let new_rows =
-        || without_position(&ReplicatedState::open(&disks.path("new/replica-1")).unwrap().flush_db().unwrap());
-    let expected = new_rows();
-    let mut config = config();
-    config.replicas.retain(|replica| replica.id == 1);
+    let expected = without_position(&disks.recovered_state());
     for (path, (bytes, ..)) in files(&corrupt) {
         // RocksDB only writes these, and each recovery takes many fsyncs.
         if ["LOG", "OPTIONS"].iter().any(|name| path.file_name().unwrap().to_string_lossy().starts_with(name))
@@ -299,9 +326,8 @@ fn no_corruption_in_one_file_spoils_a_recovery_that_has_an_intact_directory() {
         for content in [Some(&flipped[..]), Some(&bytes[..bytes.len() * 3 / 4]), None] {
             println!("{}: {:?} of {} bytes", path.display(), content.map(<[u8]>::len), bytes.len());
             content.map_or_else(|| fs::remove_file(&path), |content| fs::write(&path, content)).unwrap();
-            fs::remove_dir_all(disks.path("new")).unwrap();
-            let recovered = recover(&[corrupt.clone(), intact.clone()], &disks.path("new"), &config).unwrap();
-            assert!(new_rows() == expected, "{recovered:?}");
+            let recovered = disks.recover(&[&corrupt, &intact]).unwrap();
+            assert!(without_position(&disks.recovered_state()) == expected, "{recovered:?}");
         }
         fs::write(path, bytes).unwrap();
     }

@@ -25,16 +25,22 @@ use crate::{
 };
 
 const PROCESSES: [Process; 5] = [Frontend, Catalog, Replica(1), Operator, Monitor];
-const CHANGES: &[&str] =
-    &["POST /admin/snapshot", "POST /admin/transfer", "POST /admin/members", "POST /admin/bootstrap"];
+const CHANGES: &[&str] = &[
+    "POST /admin/snapshot",
+    "POST /admin/transfer",
+    "POST /admin/members",
+    "POST /admin/bootstrap",
+    "POST /admin/restore",
+    "POST /admin/restore/backup",
+];
 const RULES: [(&[&str], &[Process]); 9] = [
     (&["GET /orders", "GET /orders/1"], &[Frontend, Operator]),
     (&["POST /orders"], &[Frontend]),
     (&["GET /link"], &[Frontend, Catalog]),
     (&["GET /link/catalog"], &[Catalog]),
     (&["GET /admin/raft", "GET /admin/log", "GET /admin/digest"], &[Frontend, Operator]),
-    (&["GET /admin/inventory", "GET /admin/audit", "GET /admin/backup"], &[Operator]),
-    (&["GET /admin/members", "GET /admin/bootstrap"], &[Operator]),
+    (&["GET /admin/inventory", "GET /admin/audit", "POST /admin/backup"], &[Operator]),
+    (&["GET /admin/members", "GET /admin/bootstrap", "GET /admin/restore"], &[Operator]),
     (CHANGES, &[Operator]),
     (&["POST /admin/join", "POST /admin/rejoin", "POST /admin/state", "GET /admin/read-index"], &[Replica(1)]),
 ];
@@ -74,9 +80,10 @@ impl Guarded {
         let [service, admin] = [&listeners.service, &listeners.admin].map(|it| it.local_addr().unwrap());
         let data = directory.path().to_owned();
         let identity = Identity::establish(&data, LEADER, None).unwrap();
-        tokio::spawn(
-            async move { joining::wait(&listeners, &tls, &auth, identity, data, &CancellationToken::new()).await },
-        );
+        let restorer = restorer(&data);
+        tokio::spawn(async move {
+            joining::wait(&listeners, &tls, &auth, &restorer, identity, data, &CancellationToken::new()).await
+        });
         Self { service, admin, tls: config, _directory: directory, _cluster: None }
     }
 
@@ -101,7 +108,7 @@ impl Guarded {
             address
         };
         let service = start(service::routes(Arc::clone(node), &tls, CancellationToken::new())).await;
-        let admin = start(admin::routes(shown, &tls, &auth)).await;
+        let admin = start(admin::routes(shown, &restorer(&node.data), &tls, &auth)).await;
         Self { service, admin, tls: config, _directory: directory, _cluster: Some(cluster) }
     }
 
@@ -162,9 +169,10 @@ async fn an_operator_changes_a_replica_only_with_the_token_of_an_admin() {
 #[tokio::test]
 async fn a_new_replica_is_invited_only_by_a_replica_and_bootstrapped_only_by_an_operator_who_is_an_admin() {
     let guarded = Guarded::joining().await;
-    let bootstrap = ["GET /admin/bootstrap", "POST /admin/bootstrap"];
+    let changes = ["POST /admin/bootstrap", "POST /admin/restore", "POST /admin/restore/backup"];
+    let bootstrap = [&changes[..], &["GET /admin/bootstrap", "GET /admin/restore"]].concat();
     check_certificates(&guarded, &[(&["POST /admin/join"], &[Replica(1)]), (&bootstrap, &[Operator])]).await;
-    check_tokens(&guarded, &["POST /admin/bootstrap"]).await;
+    check_tokens(&guarded, &changes).await;
 }
 
 /// A certificate authenticates only the process that opens the link, and Raft trusts the id in the greeting.

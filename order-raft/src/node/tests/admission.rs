@@ -66,7 +66,7 @@ async fn a_leader_that_transfers_leadership_gives_no_trade_read_lease_or_backup_
     assert_eq!(node.submit(vec![buy(2)]).await, Err(refusal.with_outcome(CommitStatus::NotApplied)));
     assert_eq!(node.grant(node.peers.clock.now()), None);
     let url = format!("http://{}/admin/backup", cluster.config.replica(LEADER).unwrap().admin);
-    let backup = Caller::new().get(url).send().await.unwrap();
+    let backup = Caller::new().post(url).send().await.unwrap();
     assert_eq!(backup.status(), 503);
     assert!(backup.text().await.unwrap().contains(text));
 

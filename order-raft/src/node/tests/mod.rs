@@ -14,6 +14,7 @@ mod release;
 use std::{fmt::Debug, net::SocketAddr, pin::Pin};
 
 use anyhow::{Result, bail};
+use bazaar_protocol::{Address, config::ReplicaConfig};
 use bazaar_runtime::{Auth, Clock, HttpLimits, Tls, serve, storage::disk::Room};
 use bazaar_shop::{Cents, Command, Listing, ListingChange, Side, order::Decision};
 use futures::future::join_all;
@@ -29,7 +30,7 @@ use super::{
     *,
 };
 use crate::{
-    http::{admin, admin_state::Admin, service},
+    http::{admin, admin_state::Admin, restore::Restorer, service},
     membership::identity::Identity,
     network::{PeerServerConfig, RaftPeer, serve_peers},
     raft::types::{LogCommand, Member, SnapshotMeta, TypeConfig, Vote},
@@ -196,7 +197,7 @@ impl Cluster {
 
         let (data, state) = open_for_tasks();
         let path = data.as_path();
-        let identity = Identity::create_restored(path, LEADER, CLUSTER.into()).unwrap();
+        let identity = Identity::create_restored(path, RaftId::initial(LEADER), CLUSTER.into()).unwrap();
         let log = LogStore::open(&path.join("raft"), |_| {}).unwrap();
         let stores = Stores { identity, log: log.clone(), state: Arc::clone(&state) };
         let work = CancellationToken::new();
@@ -209,7 +210,7 @@ impl Cluster {
         let shown = Admin { node: Arc::clone(&node), state: Arc::clone(&state), log, gate, events, data: path.into() };
         for (listener, routes) in [
             (service, service::routes(Arc::clone(&node), &tls, work.clone())),
-            (admin, admin::routes(shown, &tls, &Auth::load(None).unwrap())),
+            (admin, admin::routes(shown, &restorer(path), &tls, &Auth::load(None).unwrap())),
         ] {
             tokio::spawn(serve(listener, routes, HttpLimits::default(), work.clone()));
         }
@@ -282,4 +283,11 @@ impl Cluster {
         let is_full = |it: &&Follower| self.node.peers.get(it.id).status().is_some_and(|status| status.is_full());
         wait_until("the leader knows of the full disks", || followers.iter().all(is_full)).await;
     }
+}
+
+/// For the restore routes of a replica that never switches.
+fn restorer(data: &std::path::Path) -> Arc<Restorer> {
+    let address: Address = "unused:1".parse().unwrap();
+    let replica = ReplicaConfig { id: LEADER, service: address.clone(), peers: address.clone(), admin: address };
+    Restorer::new(replica, data.to_owned(), CancellationToken::new())
 }

@@ -226,7 +226,7 @@ async fn a_follower_takes_no_read_index_from_another_cluster() {
 /// Requests a backup that must be rejected. Returns the error kind and message.
 async fn refused_backup(cluster: &Cluster) -> (ErrorKind, String) {
     let url = format!("http://{}/admin/backup", cluster.config.replica(LEADER).unwrap().admin);
-    match Caller::new().get_json::<serde_json::Value>(&url, WAIT_MAX).await {
+    match Caller::new().post_json::<serde_json::Value>(&url, &(), WAIT_MAX).await {
         Err(CallError::Api(error)) => (error.kind, error.message),
         other => panic!("the backup is not refused: {other:?}"),
     }

@@ -212,7 +212,7 @@ impl Cluster {
         let url = format!("{}/admin/backup", self.admin_url(id));
         let deadline = Instant::now() + WAIT_MAX;
         loop {
-            let response = self.client.get(&url).send().await?;
+            let response = self.client.post(&url).send().await?;
             let status = response.status();
             ensure!(!status.is_success(), "replica {id} sent a backup");
             let Err(other) = check_error(&(status, response.json().await?), kind, reason) else { return Ok(()) };

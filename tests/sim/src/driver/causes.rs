@@ -19,7 +19,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(250);
 /// How long a process may keep reacting to a fault after it ends.
 const AFTERMATH: Duration = Duration::from_secs(5);
 /// Clients must not notice these.
-const HARMLESS: [Fault; 3] = [Fault::Backup, Fault::ClockDrift, Fault::ClockJump];
+const HARMLESS: [Fault; 4] = [Fault::Backup, Fault::Restore, Fault::ClockDrift, Fault::ClockJump];
 /// A client that gives up sooner cannot expect a response.
 const PATIENCE_MIN: Duration = Duration::from_secs(2);
 

@@ -34,8 +34,11 @@ pub(super) const FRONTENDS: [Node; 2] = [Node::Frontend(1), Node::Frontend(2)];
 /// Names and quantities. Only owners can sell the last one, and an account can have two of it.
 pub(super) const STOCKS: [(&str, u64); 4] = [("apple", 100_000), ("pear", 100_000), ("mug", 12), ("ticket", 5)];
 /// Includes the spare replica.
-pub(super) const FULL_CONFIG: &str = "full.toml";
-const CONFIG: &str = "cluster.toml";
+const FULL_CONFIG: &str = "full.toml";
+pub(super) const CONFIG: &str = "cluster.toml";
+pub(super) const FIRST_CLUSTER: &str = "simulated";
+/// While this file exists, the processes may restart themselves for a restore.
+pub(super) const RESTORING_FILE: &str = "restoring";
 const TOKEN: &str = "secret";
 /// What a Rust process prints when any thread panics.
 const PANIC: &str = "panicked at";
@@ -225,7 +228,7 @@ impl<'a> Cluster<'a> {
         let ip = node.host().ip();
         let (name, arguments) = match node {
             Node::Replica(id) => {
-                let bootstrap = if bootstraps { "--bootstrap simulated" } else { "" };
+                let bootstrap = if bootstraps { &format!("--bootstrap {FIRST_CLUSTER}") } else { "" };
                 ("bazaar-order-raft", format!("--id {id} --data {node} {bootstrap}"))
             }
             Node::Catalog => ("bazaar-catalog", format!("--data {node}")),
@@ -243,7 +246,11 @@ impl<'a> Cluster<'a> {
             variables,
             output: format!("{node}.log").into(),
             // A replica writes one of these before it restarts for a repair, whose cause is checked in `causes`.
-            restart_reasons: ["CORRUPT", "CORRUPT_STATE"].map(|file| node.data().join(file)).into(),
+            restart_reasons: ["CORRUPT", "CORRUPT_STATE"]
+                .map(|file| node.data().join(file))
+                .into_iter()
+                .chain([RESTORING_FILE.into()])
+                .collect(),
         })
     }
 
@@ -347,12 +354,20 @@ fn words(line: &str) -> Vec<String> {
 
 /// Runs a binary on the operator's machine, and returns its exit code and all its output.
 pub(super) async fn command(context: &Context, program: &str, arguments: &str) -> Result<(i32, String)> {
+    match run_on(context, Host::DRIVER, program, arguments).await? {
+        (Exit::Code(code), text) => Ok((code, text)),
+        (exit, text) => bail!("the command '{arguments}' {exit}: {text}"),
+    }
+}
+
+/// Runs a binary on this machine, and returns how it exited and all its output. Fails if it panics.
+pub(super) async fn run_on(context: &Context, host: Host, program: &str, arguments: &str) -> Result<(Exit, String)> {
     context.commands.update(|commands| commands + 1);
     let output = PathBuf::from(format!("output-{}", context.commands.get()));
     let mut variables = vec![format!("BAZAAR_TOKEN={TOKEN}")];
     variables.extend(mutant_variable(context));
     let program = Program {
-        host: Host::DRIVER,
+        host,
         path: context.options.bin_dir.join(program),
         arguments: words(arguments),
         variables,
@@ -362,14 +377,12 @@ pub(super) async fn command(context: &Context, program: &str, arguments: &str) -
     let exit = program.run().await?;
     let text = fs::read_to_string(&output)?;
     fs::remove_file(output)?;
-    match exit {
-        Exit::Code(code) if !text.contains(PANIC) => Ok((code, text.trim_end().to_owned())),
-        _ => bail!("the command '{arguments}' {exit}: {text}"),
-    }
+    ensure!(!text.contains(PANIC), "the command '{arguments}' {exit}: {text}");
+    Ok((exit, text.trim_end().to_owned()))
 }
 
-/// Runs the `bazaar` CLI. Only `check` must not know the spare replica, because it expects all to respond.
+/// Runs the `bazaar` CLI. `check` and `restore` must not know the spare replica, because they take it for a member.
 pub(super) async fn bazaar(context: &Context, arguments: &str) -> Result<(i32, String)> {
-    let config = if arguments == "check" { CONFIG } else { FULL_CONFIG };
+    let config = if arguments == "check" || arguments.starts_with("restore ") { CONFIG } else { FULL_CONFIG };
     command(context, "bazaar", &format!("--config {config} {arguments}")).await
 }

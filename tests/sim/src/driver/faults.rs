@@ -72,6 +72,8 @@ pub enum Fault {
     Transfer,
     /// An operator takes a backup.
     Backup,
+    /// An operator restores a backup, and that is interrupted. It happens at the end of the run.
+    Restore,
     /// Both clocks of a machine run up to 4 % fast or slow.
     ClockDrift,
     /// A machine's wall clock jumps.
@@ -255,6 +257,10 @@ impl Injection<'_> {
             Fault::Members => self.add_and_remove().await,
             Fault::Transfer => self.transfer().await,
             Fault::Backup => self.back_up().await,
+            Fault::Restore => {
+                self.context.summary.borrow_mut().faults.insert(fault, 1);
+                Ok(())
+            }
             Fault::ClockDrift => {
                 // Leases tolerate 10 % drift between two machines, so this fault explains no failure and never ends.
                 let percent = dice.random(96..=104);

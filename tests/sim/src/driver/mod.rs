@@ -17,6 +17,7 @@ mod dice;
 mod faults;
 mod operator;
 mod reports;
+mod restore;
 mod rollback;
 mod rules;
 
@@ -158,6 +159,10 @@ async fn run(cluster: &Cluster<'_>, clients: &Clients<'_>, faults: &Faults<'_>) 
     let model = rules::oracle_agrees(cluster, clients).await?;
     if healed.is_some() {
         rules::replicas_agree(cluster, clients, &model).await?;
+        if context.summary.borrow().faults.contains_key(&Fault::Restore) {
+            return restore::survives_interruptions(cluster, &context.dice("restore")).await;
+        }
+        rules::survives_a_disaster(cluster, &model).await?;
     }
     Ok(())
 }

@@ -11,7 +11,7 @@ use tokio::time::sleep;
 
 use super::{
     clients::Clients,
-    cluster::{Cluster, FRONTENDS, FULL_CONFIG, Node, bazaar, command},
+    cluster::{Cluster, FRONTENDS, Node, bazaar, command},
     corruption::{self, corrupt_a_file},
     dice::Dice,
     faults::{Faults, HEALTHY_SYNC},
@@ -342,7 +342,7 @@ pub(super) async fn oracle_agrees(cluster: &Cluster<'_>, clients: &Clients<'_>) 
     bazaar_oracle::check(&cluster.log.commands()?, &clients.history())
 }
 
-/// Checks the orders of each replica, and that a recovery finds them all.
+/// Checks the orders of each replica.
 pub(super) async fn replicas_agree(cluster: &Cluster<'_>, clients: &Clients<'_>, model: &Model) -> Result<()> {
     let context = cluster.context;
     // It reads all orders of all replicas, and so may find corruption that needs another repair.
@@ -375,7 +375,12 @@ pub(super) async fn replicas_agree(cluster: &Cluster<'_>, clients: &Clients<'_>,
         context.count("snapshots installed", log.matches("installed a snapshot").count());
         context.count("repairs", log.matches("has corrupt data and does not vote").count());
     }
-    let dice = context.dice("recovery");
+    Ok(())
+}
+
+/// In some seeds, destroys data of all replicas or rolls them back.
+pub(super) async fn survives_a_disaster(cluster: &Cluster<'_>, model: &Model) -> Result<()> {
+    let dice = cluster.context.dice("recovery");
     if dice.one_in(4) {
         recovers(cluster, model, &dice).await
     } else if dice.one_in(3) {
@@ -403,7 +408,7 @@ async fn recovers(cluster: &Cluster<'_>, model: &Model, dice: &Dice) -> Result<(
         }
     }
     let directories: Vec<String> = cluster.replicas.iter().map(Node::to_string).collect();
-    let arguments = format!("recover {FULL_CONFIG} recovered {}", directories.join(" "));
+    let arguments = format!("recover recovered.backup {}", directories.join(" "));
     let (_, output) = command(context, "bazaar-order-raft", &arguments).await?;
     let report = first_json(&output).unwrap_or_default();
     let orders = model.orders.len();

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail};
 use bazaar_protocol::{
     ErrorKind, ReplicaId,
-    api::{Health, MemberChange, MemberView, Members, Role},
+    api::{Health, MemberChange, MemberView, Members, Role, restore::SwitchRequest},
     config::{ClusterConfig, ReplicaConfig},
 };
 use clap::{Args, Subcommand};
@@ -76,12 +76,15 @@ enum MembersCommand {
         /// The replica's ID.
         id: ReplicaId,
     },
-    /// Replace a member that lost its data.
+    /// Replace a member that lost its data or missed a restore.
     #[command(after_help = "Examples:\n  bazaar members replace 3\n\nFirst start the replica with an empty data \
                             directory. 'bazaar cluster replace' does both.")]
     Replace {
         /// The replica's ID.
         id: ReplicaId,
+        /// If the replica has the data of this other cluster, let it set that aside first.
+        #[arg(long, value_name = "CLUSTER")]
+        discard_orders: Option<String>,
     },
     /// Transfer leadership to a replica.
     #[command(after_help = "Examples:\n  bazaar members transfer 2")]
@@ -149,7 +152,7 @@ pub async fn run(context: &Context, args: MembersArgs) -> Result<()> {
             return Ok(());
         }
         // The commands are idempotent, so the user can retry after a lost response.
-        MembersCommand::Add { id } | MembersCommand::Replace { id } if cluster.votes_with_its_data(id).await? => {
+        MembersCommand::Add { id } | MembersCommand::Replace { id, .. } if cluster.votes_with_its_data(id).await? => {
             (format!("replica {id} already votes with its current data directory; nothing changed"), listed)
         }
         MembersCommand::Add { id } => {
@@ -161,8 +164,8 @@ pub async fn run(context: &Context, args: MembersArgs) -> Result<()> {
             }
             return cluster.add(id, "added").await.map(print);
         }
-        MembersCommand::Replace { id } => {
-            cluster.must_be_joining(id).await?;
+        MembersCommand::Replace { id, discard_orders } => {
+            cluster.must_be_joining(id, discard_orders).await?;
             return cluster.add(id, "replaced").await.map(print);
         }
         MembersCommand::Transfer { id } => {
@@ -187,7 +190,7 @@ pub async fn run(context: &Context, args: MembersArgs) -> Result<()> {
 
 /// Does the same as `bazaar members replace ID`. The replica must already be running with an empty data directory.
 pub async fn replace(context: &Context, id: ReplicaId) -> Result<()> {
-    run(context, MembersArgs { command: MembersCommand::Replace { id } }).await
+    run(context, MembersArgs { command: MembersCommand::Replace { id, discard_orders: None } }).await
 }
 
 /// Checks that the replica `id` can be stopped and replaced. Fails unless it is a member, the other replicas have a
@@ -282,8 +285,9 @@ impl Cluster {
     }
 
     /// Fails unless the member `id` is ready to be replaced: it must run with an empty data directory, or be a learner
-    /// already. A replica that still had its data would be the old and the new member at once.
-    async fn must_be_joining(&self, id: ReplicaId) -> Result<()> {
+    /// already. A replica that still had its data would be the old and the new member at once. One of another cluster
+    /// sets its data aside first, if `discard_orders` names that cluster.
+    async fn must_be_joining(&self, id: ReplicaId, discard_orders: Option<String>) -> Result<()> {
         let (_, replica) = self.configured(id)?;
         if !self.current().await?.iter().any(|member| member.id == id) {
             bail!("replica {id} is not a member; add it with: {}", hint::command(format!("members add {id}")));
@@ -296,6 +300,23 @@ impl Cluster {
                     format!("replica {id} is not responding ({failure}); start it with an empty data directory first");
                 CliError::caused_by(&failure, why)
             })?;
+        // The health of a corrupt replica names no cluster, even if it has the data of one.
+        if let Some(own) = &replica.restore_state().await?.cluster_id
+            && Some(own) != self.ask_leader(Replica::health).await?.cluster_id.as_ref()
+        {
+            let switched = replica.switch(&SwitchRequest { plan: None, discard_orders }).await;
+            switched.with_context(|| format!("cannot replace replica {id}"))?;
+            let is_empty = async {
+                while !replica.health().await.is_ok_and(|health| health.has_no_data()) {
+                    tokio::time::sleep(PAUSE).await;
+                }
+            };
+            let restarted = tokio::time::timeout(CHANGE_TIMEOUT, is_empty);
+            return self.printer.wait_for(&format!("replica {id} to restart"), restarted).await.map_err(|_| {
+                CliError::new(Exit::Unavailable, format!("replica {id} has not restarted; start it and try again"))
+                    .into()
+            });
+        }
         // If the replica is a learner, an earlier replacement was interrupted, and this one resumes it.
         if health.has_no_data() || health.role == Role::Learner {
             return Ok(());
@@ -369,7 +390,7 @@ impl Cluster {
 
     /// Sends a request to the leader. It retries for up to [`OUTAGE_TIMEOUT`] while there is no leader, and for up to
     /// [`CHANGE_TIMEOUT`] while another membership change is in progress.
-    async fn ask_leader(&self, request: impl AsyncFn(&Replica) -> Result<Members, Failure>) -> Result<Members> {
+    async fn ask_leader<T>(&self, request: impl AsyncFn(&Replica) -> Result<T, Failure>) -> Result<T> {
         let began = Instant::now();
         let mut had_leader_at = began;
         let mut has_noted = false;
@@ -377,7 +398,7 @@ impl Cluster {
             let why = match self.leader().await {
                 Err(error) => error.to_string(),
                 Ok(leader) => match request(leader).await {
-                    Ok(members) => return Ok(members),
+                    Ok(response) => return Ok(response),
                     Err(failure) if !is_retryable(&failure) => bail!(failure),
                     Err(failure) => {
                         had_leader_at = Instant::now();

@@ -2,7 +2,7 @@
 //!
 //! - **Setting up.** [`cluster`] runs everything on this machine. For several machines, [`setup`] writes the files for
 //!   each host, and [`init`] forms the cluster. [`certs`] and [`tokens`] create credentials, and [`config`] validates
-//!   the configuration.
+//!   the configuration. [`deploy`] decides for the installation scripts.
 //! - **Inspecting.** [`ready`] asks one process, [`status`] asks all of them, [`check`] verifies the data, and [`log`]
 //!   shows the Raft log.
 //! - **Repairing.** [`members`] adds, removes and replaces replicas. [`backup`] saves and restores the data.
@@ -15,6 +15,7 @@ pub mod certs;
 pub mod check;
 pub mod cluster;
 pub mod config;
+pub mod deploy;
 pub mod init;
 pub mod log;
 pub mod members;

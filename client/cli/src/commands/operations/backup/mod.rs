@@ -5,11 +5,9 @@
 //!
 //! - `take` chooses a replica, downloads the backup, and verifies it while writing it.
 //! - `series` manages a directory with the newest backups, for `--keep`.
-//! - [`restore`] creates the data directories of a new cluster from a backup.
-//! - [`recover`] does the same from the data directories of stopped replicas, which may be corrupt.
-//!
-//! The last two delegate to the replica binary, because only it can open the databases. Both
-//! ask for `consent` if the new cluster would be missing acknowledged orders.
+//! - [`restore`] makes the running replicas start a new cluster from a backup.
+//! - [`recover`] writes a backup from the data directories of stopped replicas, which may be corrupt. It delegates to
+//!   the replica binary, because only that can open the databases.
 //!
 //! A backup file gets its final name only after it has been verified and fsynced. Old backups are deleted only after
 //! that, and only if the new backup contains their orders. For example, `bazaar backup backups --keep 7` writes
@@ -18,7 +16,6 @@
 //!
 //! Start at [`run`].
 
-mod consent;
 pub mod recover;
 pub mod restore;
 mod series;

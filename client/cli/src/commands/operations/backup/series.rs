@@ -9,7 +9,7 @@ use std::{
 
 use anyhow::{Context as _, Result};
 use bazaar_runtime::{
-    backup::{Manifest, read_manifest},
+    backup::{Manifest, Reader},
     storage::disk::has_room_for_replica,
 };
 use time::OffsetDateTime;
@@ -109,7 +109,8 @@ pub(super) async fn prune(
 /// False if `old` belongs to another cluster, has orders that this cluster has lost, or cannot be read. Such
 /// a file may be the only copy of its orders.
 pub(super) async fn supersedes(new: &Manifest, source: &Replica, old: &Path) -> bool {
-    let Some(old) = fs::File::open(old).ok().and_then(|file| read_manifest(file).ok()) else { return false };
+    let Some(old) = fs::File::open(old).ok().and_then(|file| Reader::open(file).ok()) else { return false };
+    let old = old.manifest();
     old.cluster_id == new.cluster_id
         && old.index <= new.index
         && source.digest(old.orders).await.is_ok_and(|found| found.digest == old.digest)

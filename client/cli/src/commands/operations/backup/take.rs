@@ -166,13 +166,13 @@ impl Read for ChunkReader {
     }
 }
 
-/// A reader that also writes every byte that it reads from `input` to the file `output`.
-struct Tee<'a, R> {
-    input: R,
-    output: &'a File,
+/// A reader that also writes every byte that it reads from `input` to `output`.
+pub(super) struct Tee<R, W> {
+    pub(super) input: R,
+    pub(super) output: W,
 }
 
-impl<R: Read> Read for Tee<'_, R> {
+impl<R: Read, W: Write> Read for Tee<R, W> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let read = self.input.read(buffer)?;
         self.output
@@ -294,10 +294,15 @@ fn must_not_exist(file: &Path) -> Result<()> {
 mod tests {
     use std::sync::Arc;
 
-    use axum::{Router, body::Body, http::StatusCode, routing::get};
+    use axum::{
+        Router,
+        body::Body,
+        http::StatusCode,
+        routing::{get, post},
+    };
     use bazaar_protocol::{Address, api::Data, config::ReplicaConfig};
     use bazaar_runtime::{
-        backup::{Archive, Manifest},
+        backup::{Archive, FORMAT, Manifest},
         storage::snapshot_dir::SnapshotDir,
     };
     use futures::{StreamExt, stream};
@@ -323,7 +328,7 @@ mod tests {
         let chunks = stream::iter(chunks.into_iter().map(Chunk::Ok)).chain(stream::once(end));
         let body = Arc::new(Mutex::new(Some(Body::from_stream(chunks))));
         let response = move || std::future::ready(body.lock().take().expect("one request"));
-        let admin = serve(Router::new().route("/admin/backup", get(response))).await;
+        let admin = serve(Router::new().route("/admin/backup", post(response))).await;
         let config = ReplicaConfig { id: 1, service: admin.clone(), peers: admin.clone(), admin };
         let response = Replica::new(&config, &Caller::new()).backup().await.unwrap();
         responded.send(()).unwrap();
@@ -334,6 +339,7 @@ mod tests {
         // The bytes differ, so that reordered chunks change the checksum.
         let content: Vec<u8> = (0..251).cycle().take(300_000).collect();
         let manifest = Manifest {
+            format: FORMAT,
             cluster_id: "c".into(),
             replica: 1,
             term: 2,
@@ -423,7 +429,7 @@ mod tests {
     async fn the_leader_is_asked_if_the_followers_refuse() {
         let routes = |id, role, status: StatusCode| {
             let health = move || std::future::ready(axum::Json(Data { data: health(id, role, true, 10) }));
-            Router::new().route("/health", get(health)).route("/admin/backup", get(status))
+            Router::new().route("/health", get(health)).route("/admin/backup", post(status))
         };
         let follower = serve(routes(1, Role::Follower, StatusCode::SERVICE_UNAVAILABLE)).await;
         let leader = serve(routes(3, Role::Leader, StatusCode::OK)).await;
@@ -443,8 +449,8 @@ mod tests {
         let file = directory.path().join("backup");
         let draft = DraftFile::begin(&file).unwrap();
         assert!(DraftFile::begin(&file).unwrap_err().to_string().contains("another backup is being written"));
-        let error = draft.fill(&b"BAZAARBK\0\0\0\x01"[..]).unwrap_err();
-        assert_eq!(error.to_string(), "truncated: the file ends in the header");
+        let error = draft.fill(&b"manifest.json"[..]).unwrap_err();
+        assert_eq!(error.to_string(), "truncated: the file ends in the manifest");
         assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0);
         fs::write(&file, "letters").unwrap();
         assert!(DraftFile::begin(&file).unwrap_err().to_string().contains("already exists"));

@@ -1,7 +1,6 @@
 //! Derives the host bundles and all certificates from the operator's files.
 
 use std::{
-    collections::BTreeSet,
     fs,
     net::Ipv4Addr,
     path::{Path, PathBuf},
@@ -36,13 +35,13 @@ use crate::{
 pub(super) const OPERATOR: &str = "operator";
 /// The name of the bundle for Prometheus.
 pub(super) const MONITOR: &str = "monitor";
-/// The operator's install and restore script.
+/// The operator's install script.
 pub(super) const DEPLOY: &str = "deploy";
 pub(super) const CONFIG: &str = "cluster.toml";
 pub(super) const TOKENS: &str = "tokens.toml";
 /// Has one line for each version of the operator's files, oldest first. A host keeps the list with which it was installed.
 /// If its last line is missing from a copy of the bundles, that copy is out of date, and could revive a revoked token.
-const REVISIONS: &str = "revisions";
+pub(crate) const REVISIONS: &str = "revisions";
 pub(super) const STOCKS: &str = "stocks.toml";
 
 /// The directory of files that is to be installed on one host.
@@ -166,11 +165,10 @@ impl Materials {
         Ok(revisions)
     }
 
-    /// One line of the file `hosts`: the id, the host, and the URLs of its processes. The replica's comes first.
+    /// One line of the file `hosts`: the id, the host, and the URLs of its frontend and its catalog.
     fn hosts_line(&self, replica: &ReplicaConfig, Bundle { id, host, .. }: &Bundle) -> String {
         let catalog = Some(&self.config.catalog.service).filter(|catalog| catalog.host() == replica.service.host());
-        let ports =
-            [replica.service.port(), self.config.frontend.public.port()].into_iter().chain(catalog.map(Address::port));
+        let ports = [self.config.frontend.public.port()].into_iter().chain(catalog.map(Address::port));
         let urls: Vec<String> = ports.map(|port| format!("https://{}", Address::new(host, port))).collect();
         format!("{id} {host} {}\n", urls.join(" "))
     }
@@ -254,17 +252,10 @@ impl Materials {
 
     /// Fills in the template `install.sh` for the host of this replica.
     fn install_script(&self, replica: &ReplicaConfig, has_catalog: bool) -> String {
-        let ClusterConfig { frontend, catalog, .. } = &self.config;
-        let ports = [&replica.service, &replica.peers, &replica.admin, &catalog.service].map(|address| address.port());
-        let ports: BTreeSet<u16> = ports.into_iter().chain([frontend.internal.port(), frontend.admin.port()]).collect();
-        let ports: Vec<String> = ports.iter().map(ToString::to_string).collect();
         include_str!("install.sh")
             .replace("@ID@", &replica.id.to_string())
             .replace("@CATALOG@", if has_catalog { "catalog" } else { "" })
-            .replace("@HOST@", replica.service.host())
-            .replace("@HOSTS@", &self.hosts().collect::<Vec<_>>().join(" "))
             .replace("@ALLOW@", &self.operator.allow.join(" "))
-            .replace("@PORTS@", &ports.join(", "))
     }
 }
 

@@ -39,7 +39,7 @@ pub(super) fn parse_host(text: &str) -> Result<String, String> {
 }
 
 /// Validates and normalizes an IP address or a network, such as `10.0.0.9` or `10.0.0.0/24`.
-pub(super) fn parse_network(text: &str) -> Result<String, String> {
+pub(crate) fn parse_network(text: &str) -> Result<String, String> {
     let invalid = || format!("expected an IP address or a network, such as 10.0.0.0/24, got '{text}'");
     let (ip, bits) = text.split_once('/').map_or((text, None), |(ip, bits)| (ip, Some(bits)));
     let ip: IpAddr = ip.parse().map_err(|_| invalid())?;

@@ -4,10 +4,7 @@
 set -eu
 id='@ID@'
 catalog='@CATALOG@'
-own_host='@HOST@'
-hosts='@HOSTS@'
 allow='@ALLOW@'
-internal_ports='@PORTS@'
 
 processes="replica-$id $catalog frontend"
 replica=bazaar-order-raft@$id
@@ -18,44 +15,6 @@ fail() {
   exit 1
 }
 
-# Prints rules that concern only the internal ports, so they cannot lock out SSH or clients.
-firewall_rules() {
-  sources=$allow used='' unknown=''
-  for host in $hosts; do
-    case $host in
-      *:*) addresses=$host ;;
-      *[!0-9.]*) addresses=$(getent ahosts "$host" | cut -d' ' -f1 | sort -u) ;;
-      *) addresses=$host ;;
-    esac
-    [ -n "$addresses" ] || fail "cannot resolve $host for the firewall; add it to DNS or /etc/hosts"
-    sources="$sources $addresses"
-    versions=$(echo "$addresses" | sed 's/.*:.*/6/; s/.*\..*/4/')
-    for version in 4 6; do
-      case $versions in
-        *$version*) used=$used$version ;;
-        *) [ "$host" = "$own_host" ] || unknown=$unknown$version ;;
-      esac
-    done
-  done
-  # The first two lines remove earlier rules, whether or not there are any.
-  printf 'add table inet bazaar\ndelete table inet bazaar\ntable inet bazaar {\n  chain input {\n'
-  printf '    type filter hook input priority filter; policy accept;\n    iifname "lo" accept\n'
-  # A host that is known only by its IPv4 address reaches an IPv6 host from an unknown address, and vice versa.
-  for version in 4 6; do
-    case $used/$unknown in *$version*/*$version*)
-      echo "warning: only some hosts have a known IPv$version address, so the firewall stays open for IPv$version" >&2
-      echo "    meta nfproto ipv$version accept" ;;
-    esac
-  done
-  for source in $sources; do
-    case $source in
-      *:*) echo "    ip6 saddr $source accept" ;;
-      *) echo "    ip saddr $source accept" ;;
-    esac
-  done
-  printf '    tcp dport { %s } drop\n  }\n}\n' "$internal_ports"
-}
-
 if [ $# -gt 1 ] || [ ! -f "${1:-$0}" ] || [ "$(id -u)" != 0 ]; then
   fail "usage: sudo $0 [PACKAGE.deb]"
 fi
@@ -63,25 +22,11 @@ package=${1:+$(realpath "$1")}
 CDPATH='' cd "$(dirname "$0")"
 umask 022
 
-# Prints each certificate of a file as one line.
-ca_certificates() { tr -d '\r\n' <"$1" | sed 's/-----END CERTIFICATE-----/&\n/g'; }
-
-# During a CA rotation, each step shares a CA certificate with the previous one.
-for key in /etc/bazaar/certs/replica-*.key; do
-  [ -e "$key" ] || continue
-  if [ ! -e "certs/${key##*/}" ] ||
-    ! ca_certificates certs/ca.pem | grep -qxF -e "$(ca_certificates /etc/bazaar/certs/ca.pem)"; then
-    fail "$key belongs to a different host or cluster; to replace it, move /etc/bazaar/certs away first"
-  fi
-  if [ -s /etc/bazaar/revisions ] && ! grep -qxF "$(tail -n 1 /etc/bazaar/revisions)" revisions; then
-    fail "this host has newer tokens or settings than this bundle; use the current copy of the bundles"
-  fi
-done
-
 if [ -n "$package" ]; then
   apt-get install --yes --allow-downgrades --option Dpkg::Options::=--force-confold "$package"
 fi
 command -v bazaar >/dev/null || fail "the package is not installed; pass its path after 'install'"
+bazaar deploy check . /etc/bazaar
 bazaar config check --config cluster.toml $processes >/dev/null
 
 if [ -n "$allow" ]; then
@@ -89,7 +34,7 @@ if [ -n "$allow" ]; then
     apt-get update
     apt-get install --yes nftables
   fi
-  rules=$(firewall_rules)
+  rules=$(bazaar deploy firewall --config cluster.toml $id $allow)
   echo "$rules" >/etc/bazaar/firewall.nft
   systemctl enable bazaar-firewall
   systemctl reload-or-restart bazaar-firewall
@@ -145,6 +90,4 @@ fi
 [ ! -e $needs_restart ] || systemctl restart $other_units
 systemctl start $replica $other_units
 rm -f $needs_restart
-# This is not an error, because a restore can need an installation first.
-[ ! -e /var/lib/bazaar/restoring ] || echo "warning: replica $id stays stopped, because a restore is not finished; rerun it" >&2
 echo "installed host $id; read its logs with: journalctl --unit 'bazaar-*'"

@@ -8,7 +8,7 @@
 //! bundles/host-1/     copies of the configuration, this host's certificates, and an install script
 //! bundles/host-2/     the same for the second host, and so on
 //! bundles/monitor/    a certificate for Prometheus
-//! bundles/deploy      the operator's script, which installs the bundles and restores backups over SSH
+//! bundles/deploy      the operator's script, which installs the bundles over SSH
 //! bundles/hosts       the list of hosts for that script
 //! ```
 //!
@@ -19,7 +19,7 @@
 //! Start at the function `setup`. `bundles.rs` derives the bundles, and `hosts.rs` validates host names.
 
 mod bundles;
-mod hosts;
+pub(super) mod hosts;
 
 use std::{
     collections::BTreeSet,
@@ -33,6 +33,7 @@ use bazaar_shop::KeyScope;
 use clap::Args;
 use serde::Serialize;
 
+pub(super) use self::bundles::REVISIONS;
 use self::{
     bundles::{Bundle, CONFIG, DEPLOY, Materials, OPERATOR, STOCKS, TOKENS},
     hosts::{Host, parse_network},
@@ -65,7 +66,7 @@ Examples:
 Each host runs a replica and a frontend; the first also runs the catalog. The 'monitor' bundle has a certificate for \
 Prometheus, which can only read metrics. Existing keys and tokens are kept, except with --rotate.
 
-The bundles/deploy script installs the bundles, rolls out changes and upgrades, and restores backups. See its --help.";
+The bundles/deploy script installs the bundles, and rolls out changes and upgrades. See its --help.";
 
 const SECURITY: &str = r#"[tls]
 ca = "certs/ca.pem"

@@ -2,7 +2,7 @@
 
 use bazaar_protocol::{
     ReplicaId,
-    api::Health,
+    api::{Health, is_restored_after},
     status::health::{Blocker, healths, main_cluster, newest_leader},
 };
 
@@ -48,6 +48,12 @@ pub(super) enum Step {
     Add(ReplicaId),
     /// Choose between this replica's cluster and that of the others.
     ChooseCluster(Name),
+    /// Run an interrupted restore again.
+    FinishRestore,
+    /// The same, or give that restore up by replacing this replica, which has switched to this cluster.
+    FinishOrAbandon(ReplicaId, String),
+    /// Replace this replica, which has missed a restore and still has the data of this cluster.
+    ReplaceOld(ReplicaId, String),
     /// Locate the replicas' data, or recover from what remains.
     Recover,
     /// Free disk space on the replicas.
@@ -122,6 +128,19 @@ pub(super) fn next_steps(blocker: Option<Blocker>, outages: &[(Name, Outage)]) -
     steps
 }
 
+/// The step for replica `id`, whose cluster `own` differs from the `main` one, if a restore explains that.
+pub(super) fn step_after_restore(id: ReplicaId, own: &str, main: &str, blocker: Option<Blocker>) -> Option<Step> {
+    // Without a majority, the restored cluster cannot replace a member.
+    let has_quorum = !matches!(blocker, Some(Blocker::Quorum | Blocker::Stalled));
+    if is_restored_after(main, own) && has_quorum {
+        return Some(Step::ReplaceOld(id, own.to_owned()));
+    }
+    if is_restored_after(own, main) && has_quorum {
+        return Some(Step::FinishOrAbandon(id, own.to_owned()));
+    }
+    (is_restored_after(main, own) || is_restored_after(own, main)).then_some(Step::FinishRestore)
+}
+
 /// Returns the processes whose outage is one of `kinds`.
 pub(super) fn processes_with(outages: &[(Name, Outage)], kinds: &[Outage]) -> Vec<Name> {
     outages.iter().filter(|(_, outage)| kinds.contains(outage)).map(|(name, _)| *name).collect()
@@ -182,6 +201,20 @@ mod tests {
         *,
     };
     use crate::output::hint::command;
+
+    #[test]
+    fn a_replica_of_another_cluster_is_replaced_only_once_the_restored_one_has_a_majority() {
+        for (own, main, blocker, expected) in [
+            ("old", "restored-2", None, Some(Step::ReplaceOld(1, "old".into()))),
+            ("restored-1", "restored-2", None, Some(Step::ReplaceOld(1, "restored-1".into()))),
+            ("old", "restored-2", Some(Blocker::Quorum), Some(Step::FinishRestore)),
+            ("restored-2", "old", None, Some(Step::FinishOrAbandon(1, "restored-2".into()))),
+            ("restored-2", "old", Some(Blocker::Quorum), Some(Step::FinishRestore)),
+            ("other", "old", None, None),
+        ] {
+            assert_eq!(step_after_restore(1, own, main, blocker), expected, "{own} beside {main}");
+        }
+    }
 
     #[test]
     fn every_problem_has_a_next_step() {

@@ -42,8 +42,8 @@ use bazaar_protocol::{
     api::{Health, Role, leases::HolderStatus},
     config::ClusterConfig,
     status::health::{
-        Absence, ClusterHealth, ClusterState, FindingView, ReplicaReport, assess, can_restart, is_removed,
-        newest_leader,
+        Absence, ClusterHealth, ClusterState, FindingView, ReplicaReport, assess, can_restart, healths, is_removed,
+        main_cluster, newest_leader,
     },
 };
 use clap::Args;
@@ -93,7 +93,7 @@ pub struct ReplicaRow {
     absence: Option<Absence>,
     /// Whether the replica was removed from the cluster but still believes that it votes.
     pub removed: bool,
-    /// Whether the quorum can do without the replica. The deployment scripts read this.
+    /// Whether the quorum can do without the replica. A rolling restart waits for this.
     pub can_restart: bool,
     /// The number of entries in the leader's log that the replica has not applied.
     pub lag_entries: Option<u64>,
@@ -157,7 +157,7 @@ pub struct StatusReport {
 
 impl StatusReport {
     /// Whether a replica reports that it is a ready leader.
-    fn has_leader(&self) -> bool {
+    pub(crate) fn has_leader(&self) -> bool {
         let mut healths = self.replicas.iter().filter_map(|row| row.health.as_ref());
         healths.any(|health| health.role == Role::Leader && health.ready)
     }
@@ -345,7 +345,15 @@ pub(crate) async fn collect(
         {
             *step = Step::Resume(name);
         }
+        if let Step::ChooseCluster(Name::Replica(id)) = *step
+            && let Some(own) = healths(&survey.reports).find(|health| health.id == id)
+            && let Some((own, main)) = own.cluster_id.as_ref().zip(main_cluster(&survey.reports))
+            && let Some(specific) = diagnosis::step_after_restore(id, own, main, blocker)
+        {
+            *step = specific;
+        }
     }
+    next_steps.dedup();
     next_steps.extend(better_leader.map(Step::Transfer));
     next_steps.extend(diagnosis::frontend_steps(&survey, blocker));
     let rows = survey.replicas.iter().zip(&survey.reports).zip(&survey.digests);

@@ -68,6 +68,15 @@ impl fmt::Display for Step {
                 "{name} and another replica have the data of different clusters; find out which is the current one, \
                  and start all with its directories"
             ),
+            Self::FinishRestore => {
+                write!(f, "a restore is not finished; run the same {} command again", hint::quoted("restore"))
+            }
+            Self::FinishOrAbandon(id, cluster) => {
+                write!(f, "{}, or abandon it with: {}", Self::FinishRestore, hint::replace_old(*id, cluster))
+            }
+            Self::ReplaceOld(id, cluster) => {
+                write!(f, "replica-{id} missed the restore; replace it with: {}", hint::replace_old(*id, cluster))
+            }
             Self::Recover => {
                 let help = hint::help("recover");
                 write!(f, "too many replicas have no usable data; check that their disks are mounted, or see: {help}")

@@ -1,0 +1,288 @@
+//! Decides what `bazaar restore` does, from the responses of the replicas.
+
+use std::{cmp::Reverse, collections::BTreeSet, time::Duration};
+
+use bazaar_protocol::{
+    ReplicaId,
+    api::{
+        InitialMember, RESTORED_CLUSTER,
+        restore::{RestorePlan, RestoreView},
+    },
+    config::ReplicaConfig,
+};
+
+/// More baskets than a cluster can create in a millisecond. A restored cluster starts its basket ids at its creation
+/// time in Unix milliseconds times this number, which is above all earlier ids. Such ids are exact as JSON numbers until
+/// the year 2255.
+const BASKETS_PER_MS_MAX: u64 = 1_000;
+/// If this computer's clock is behind the time of an earlier restore, the new cluster counts as created this long after
+/// that restore. The earlier cluster could only have used up the basket ids in between with billions of baskets.
+const BEHIND_CLOCK_STEP: Duration = Duration::from_secs(3_600);
+/// A backup of a cluster from after this time, in the year 2112, is forged. Following it would use up the ids.
+const PLAUSIBLE_MS_MAX: u64 = (1 << 52) / BASKETS_PER_MS_MAX;
+/// A restored cluster's id has this many hexadecimal digits for its time, and then a random part.
+const TIME_DIGITS: usize = 11;
+
+/// What a replica that responds has reported.
+#[derive(Debug, Clone)]
+pub(super) struct Seen {
+    pub(super) view: RestoreView,
+    /// The voters of its cluster, if it runs Raft.
+    pub(super) voters: Vec<ReplicaId>,
+    /// Another cluster that the catalog or a frontend expects at its address.
+    pub(super) expected_cluster: Option<String>,
+}
+
+impl Seen {
+    pub(super) fn is_in(&self, plan: &RestorePlan) -> bool {
+        self.view.cluster_id.as_ref() == Some(&plan.cluster_id)
+    }
+}
+
+/// What is left to do.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Course {
+    /// The plan of an earlier run with the same backup, which this run continues.
+    pub(super) resumed: Option<RestorePlan>,
+    /// The replicas to switch, in this order.
+    pub(super) targets: Vec<ReplicaId>,
+}
+
+/// Why nothing may happen.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Refusal {
+    /// Less than a majority responds.
+    TooFew,
+    /// These voters cannot be switched, and might keep their cluster running beside the new one.
+    OldVotersRemain(Vec<ReplicaId>),
+    /// The operator has not agreed to discard the orders of these clusters.
+    NoConsent(BTreeSet<String>),
+}
+
+/// Decides how to restore the backup with the id `backup`. `configured` lists all replicas, and `seen` those that
+/// respond. `consent` has the values of `--discard-orders`.
+pub(super) fn choose(
+    configured: &[ReplicaId],
+    seen: &[Seen],
+    backup: &str,
+    consent: &[String],
+) -> Result<Course, Refusal> {
+    let quorum = configured.len() / 2 + 1;
+    if seen.len() < quorum {
+        return Err(Refusal::TooFew);
+    }
+    let resumed = resumable(seen, quorum, backup, consent);
+    let mut targets: Vec<&Seen> = seen.iter().filter(|it| resumed.is_none_or(|plan| can_join(it, plan))).collect();
+
+    let mut discarded: BTreeSet<&String> = targets.iter().filter_map(|it| it.view.cluster_id.as_ref()).collect();
+    let old_voters = resumed.map_or_else(|| voters_of(seen), |plan| plan.old_voters.clone());
+    if !targets.is_empty() {
+        old_voters.iter().try_for_each(|voters| check_old_voters(voters, configured, seen))?;
+    }
+    // A silent replica may have the only copy of a later cluster, which only the catalog still remembers.
+    if resumed.is_none() && seen.len() < configured.len() {
+        discarded.extend(seen.iter().filter_map(|it| it.expected_cluster.as_ref()));
+    }
+    let missing: BTreeSet<String> = discarded.into_iter().filter(|id| !consent.contains(id)).cloned().collect();
+    if !missing.is_empty() {
+        return Err(Refusal::NoConsent(missing));
+    }
+    // Old voters go first, so that the old cluster loses its quorum before the new one has one. Apart from that, all
+    // commands use the same order, so of two that race, one is turned away by the first replica.
+    let is_voter = |id| old_voters.iter().any(|voters| voters.contains(&id));
+    targets.sort_by_key(|it| Reverse((is_voter(it.view.id), it.view.id)));
+    Ok(Course { resumed: resumed.cloned(), targets: targets.iter().map(|it| it.view.id).collect() })
+}
+
+/// The plan of an earlier run with this backup, if it has or can get a majority. Its cluster may have taken trades
+/// since, so a rerun must keep it, unless the operator names it to restore the same backup again.
+fn resumable<'a>(seen: &'a [Seen], quorum: usize, backup: &str, consent: &[String]) -> Option<&'a RestorePlan> {
+    let plans = seen.iter().filter_map(|it| it.view.switched.as_ref()?.plan.as_ref());
+    let mut plans = plans.filter(|plan| plan.backup == backup && !consent.contains(&plan.cluster_id));
+    // Two plans can never both have a majority, but they can both be able to get one. Either will do then.
+    plans.find(|plan| seen.iter().filter(|it| it.is_in(plan) || can_join(it, plan)).count() >= quorum)
+}
+
+/// Whether a switch would bring the replica into the plan's cluster. One that has joined it through a replacement is in
+/// it already, although it still has its upload.
+fn can_join(replica: &Seen, plan: &RestorePlan) -> bool {
+    !replica.is_in(plan) && replica.view.upload.as_ref().is_some_and(|upload| plan.names(replica.view.id, upload))
+}
+
+fn voters_of(seen: &[Seen]) -> BTreeSet<Vec<ReplicaId>> {
+    seen.iter().map(|it| it.voters.clone()).collect()
+}
+
+/// Checks that the cluster with these `voters` stops once a majority of the `configured` replicas has switched.
+fn check_old_voters(voters: &[ReplicaId], configured: &[ReplicaId], seen: &[Seen]) -> Result<(), Refusal> {
+    let silent: Vec<_> = voters.iter().copied().filter(|id| seen.iter().all(|it| it.view.id != *id)).collect();
+    let remains = silent.len() > voters.len() / 2 || silent.iter().any(|id| !configured.contains(id));
+    if remains { Err(Refusal::OldVotersRemain(silent)) } else { Ok(()) }
+}
+
+/// Plans a cluster of all `replicas` at the time `now_ms`, from a backup of the cluster `origin`. A replica without an
+/// upload gets an incarnation that no directory has, so it counts as a member that has lost its disk.
+pub(super) fn new_plan(
+    replicas: &[ReplicaConfig],
+    seen: &[Seen],
+    (backup, origin): (&str, &str),
+    now_ms: u64,
+    random: u64,
+) -> RestorePlan {
+    // The catalog and the frontends move only to a cluster with a greater id, whatever this computer's clock says.
+    let earlier = seen.iter().flat_map(|it| [&it.view.cluster_id, &it.expected_cluster]).flatten();
+    let origin_ms = time_of(origin).filter(|time_ms| *time_ms < PLAUSIBLE_MS_MAX);
+    let newest_ms = earlier.filter_map(|id| time_of(id)).chain(origin_ms).max();
+    let step_ms = BEHIND_CLOCK_STEP.as_secs() * 1_000;
+    let time_ms = newest_ms.filter(|newest| *newest >= now_ms).map_or(now_ms, |newest| newest + step_ms);
+    let member = |replica: &ReplicaConfig| {
+        let upload = seen.iter().find(|it| it.view.id == replica.id).and_then(|it| it.view.upload.as_ref());
+        InitialMember {
+            id: replica.id,
+            incarnation: upload.map_or((random >> 16).max(1), |upload| upload.incarnation),
+            service: replica.service.to_string(),
+            peers: replica.peers.to_string(),
+            admin: replica.admin.to_string(),
+        }
+    };
+    RestorePlan {
+        cluster_id: format!("{RESTORED_CLUSTER}{time_ms:0TIME_DIGITS$x}{:05x}", random & 0xf_ffff),
+        backup: backup.to_owned(),
+        last_basket: time_ms * BASKETS_PER_MS_MAX,
+        members: replicas.iter().map(member).collect(),
+        old_voters: voters_of(seen),
+    }
+}
+
+/// When a restored cluster was created, in Unix milliseconds.
+fn time_of(cluster_id: &str) -> Option<u64> {
+    u64::from_str_radix(cluster_id.strip_prefix(RESTORED_CLUSTER)?.get(..TIME_DIGITS)?, 16).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use bazaar_protocol::{
+        api::{
+            is_restored_after,
+            restore::{Switched, Upload},
+        },
+        config::ClusterConfig,
+    };
+
+    use super::*;
+
+    fn replicas() -> Vec<ReplicaConfig> {
+        let replica =
+            |id| format!("[[replica]]\nid = {id}\nservice = \"o{id}:1\"\npeers = \"o{id}:2\"\nadmin = \"o{id}:3\"\n");
+        ClusterConfig::parse(&[1, 2, 3].map(replica).concat()).unwrap().replicas
+    }
+
+    fn empty(id: ReplicaId) -> Seen {
+        let view = RestoreView { id, cluster_id: None, upload: None, switched: None };
+        Seen { view, voters: Vec::new(), expected_cluster: None }
+    }
+
+    fn member(id: ReplicaId, cluster: &str) -> Seen {
+        let view = RestoreView { cluster_id: Some(cluster.into()), ..empty(id).view };
+        Seen { view, voters: vec![1, 2, 3], expected_cluster: None }
+    }
+
+    fn old(id: ReplicaId) -> Seen {
+        member(id, "old")
+    }
+
+    /// The replica, with an upload of the backup `b`.
+    fn uploaded(mut seen: Seen) -> Seen {
+        seen.view.upload = Some(Upload { backup: "b".into(), incarnation: 10 + seen.view.id });
+        seen
+    }
+
+    /// The plan `new` for the backup `b`.
+    fn plan() -> RestorePlan {
+        let seen = [1, 2, 3].map(old).map(uploaded);
+        RestorePlan { cluster_id: "new".into(), ..new_plan(&replicas(), &seen, ("b", "old"), 1, 1) }
+    }
+
+    fn switched(id: ReplicaId) -> Seen {
+        let mut seen = member(id, "new");
+        seen.view.switched = Some(Switched { plan: Some(plan()), set_aside: None });
+        seen
+    }
+
+    #[test]
+    fn a_restore_needs_a_majority_and_consent_and_a_rerun_keeps_its_cluster() {
+        let fresh = |targets: &[ReplicaId]| Ok(Course { resumed: None, targets: targets.into() });
+        let resume = |targets: &[ReplicaId]| Ok(Course { resumed: Some(plan()), targets: targets.into() });
+        let needs = |ids: &[&str]| Err(Refusal::NoConsent(ids.iter().map(|id| id.to_string()).collect()));
+        let expecting = |id| Seen { expected_cluster: Some("new".into()), ..empty(id) };
+        let of_five = |id| Seen { voters: vec![1, 2, 3, 4, 5], ..old(id) };
+        let alone = Seen { voters: vec![1], ..old(2) };
+        let without_3 = |id| Seen { voters: vec![1, 2], ..old(id) };
+        let [one, two] = [1, 2].map(old).map(uploaded);
+        for (what, seen, backup, consent, expected) in [
+            ("empty replicas", vec![empty(1), empty(2), empty(3)], "b", "", fresh(&[3, 2, 1])),
+            ("no consent", vec![old(1), empty(2), empty(3)], "b", "", needs(&["old"])),
+            ("a former wildcard", vec![old(1), old(2)], "b", "unknown interrupted", needs(&["old"])),
+            ("consent", vec![old(1), old(2), old(3)], "b", "old", fresh(&[3, 2, 1])),
+            ("two clusters", vec![old(1), member(2, "other"), old(3)], "b", "old", needs(&["other"])),
+            ("a dead host", vec![old(1), old(2)], "b", "old", fresh(&[2, 1])),
+            ("two dead hosts", vec![old(1)], "b", "old", Err(Refusal::TooFew)),
+            (
+                "a stale configuration",
+                [1, 2, 3].map(of_five).into(),
+                "b",
+                "old",
+                Err(Refusal::OldVotersRemain(vec![4, 5])),
+            ),
+            ("a silent quorum", vec![alone, empty(3)], "b", "old", Err(Refusal::OldVotersRemain(vec![1]))),
+            ("a spare replica", vec![without_3(1), without_3(2), empty(3)], "b", "old", fresh(&[2, 1, 3])),
+            ("one has switched", vec![one.clone(), two.clone(), switched(3)], "b", "old", resume(&[2, 1])),
+            ("a rerun without the flag", vec![one.clone(), two.clone(), switched(3)], "b", "", needs(&["old"])),
+            ("two have switched", vec![one.clone(), switched(2)], "b", "old", resume(&[1])),
+            ("a much later rerun", vec![switched(1), member(2, "new"), switched(3)], "b", "old", resume(&[])),
+            ("an unused upload", vec![uploaded(member(1, "new")), switched(2), switched(3)], "b", "old", resume(&[])),
+            ("a returning host", vec![old(1), switched(2), switched(3)], "b", "old", resume(&[])),
+            ("the same backup on purpose", vec![switched(1), switched(2)], "b", "new", fresh(&[2, 1])),
+            ("another backup", vec![one, two, switched(3)], "c", "old", needs(&["new"])),
+            ("a plan that lost its uploads", vec![old(1), old(2), switched(3)], "b", "old", needs(&["new"])),
+            ("that plan, abandoned", vec![old(1), old(2), switched(3)], "b", "old new", fresh(&[3, 2, 1])),
+            ("the last copy is silent", vec![old(1), expecting(2)], "b", "old", needs(&["new"])),
+            ("all disks are lost", vec![expecting(1), expecting(2), expecting(3)], "b", "", fresh(&[3, 2, 1])),
+        ] {
+            let consent: Vec<String> = consent.split_whitespace().map(Into::into).collect();
+            assert_eq!(choose(&[1, 2, 3], &seen, backup, &consent), expected, "{what}");
+        }
+    }
+
+    #[test]
+    fn a_rerun_gives_the_new_cluster_no_quorum_while_the_old_one_has_its_own() {
+        // Replicas 4 and 5 are configured, but have never been members.
+        let mut plan = plan();
+        let spare = |id| InitialMember { id, incarnation: 10 + id, ..plan.members[0].clone() };
+        plan.members.extend([4, 5].map(spare));
+        let mut three = Seen { voters: vec![1, 2, 3, 4, 5], ..switched(3) };
+        three.view.switched = Some(Switched { plan: Some(plan), set_aside: None });
+        let seen = [uploaded(old(1)), uploaded(old(2)), three, uploaded(empty(4)), uploaded(empty(5))];
+        let targets = |seen| choose(&[1, 2, 3, 4, 5], seen, "b", &["old".into()]).map(|course| course.targets);
+        assert_eq!(targets(&seen), Ok(vec![2, 1, 5, 4]));
+        assert_eq!(targets(&seen[2..]), Err(Refusal::OldVotersRemain(vec![1, 2])));
+    }
+
+    #[test]
+    fn a_plan_names_only_existing_uploads_and_is_later_than_all_known_clusters() {
+        const NOW_MS: u64 = 1_800_000_000_000;
+        let first = new_plan(&replicas(), &[uploaded(old(1)), uploaded(old(3))], ("b", "old"), NOW_MS, u64::MAX);
+        assert_eq!(first.members.iter().map(|it| it.incarnation).collect::<Vec<_>>(), [11, u64::MAX >> 16, 13]);
+        assert_eq!(first.last_basket, NOW_MS * 1_000);
+        let forged = new_plan(&replicas(), &[], ("b", "restored-fffffffffff00000"), NOW_MS, 0);
+        assert_eq!(forged.last_basket, first.last_basket);
+        let id = first.cluster_id.as_str();
+        let expecting = Seen { expected_cluster: Some(id.into()), ..empty(1) };
+        for (seen, origin) in [(member(1, id), "old"), (expecting, "old"), (empty(1), id)] {
+            for now_ms in [0, NOW_MS, NOW_MS + 1_000] {
+                let next = new_plan(&replicas(), std::slice::from_ref(&seen), ("b", origin), now_ms, 0);
+                assert!(is_restored_after(&next.cluster_id, id) && next.last_basket >= first.last_basket + 1_000_000);
+            }
+        }
+    }
+}

@@ -1,0 +1,300 @@
+//! `bazaar restore`: makes the running replicas start a new cluster from a backup (ADR 0033).
+//!
+//! The command takes two steps. First it *uploads* the backup to every replica that responds. They verify it while the
+//! old cluster keeps trading. Then it tells one replica after the other to *switch*: to set its data aside, and restart
+//! with the backup as a member of the new cluster. When a majority has switched, the old cluster has lost its quorum,
+//! and the new one elects a leader.
+//!
+//! The command keeps no record of its own. For example, it is killed after replica 3 has switched. The next run, on any
+//! computer, reads the plan from replica 3, finds the uploads of the other two in it, and only switches those.
+//!
+//! Start at `choose` in `course.rs`, which does no I/O. Each replica also checks its own switch, including the consent.
+
+mod course;
+mod report;
+mod upload;
+
+use std::{
+    path::PathBuf,
+    time::{Duration, Instant, SystemTime},
+};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use bazaar_protocol::{
+    ReplicaId,
+    api::{
+        Role,
+        restore::{RestorePlan, SwitchRequest, UploadQuery},
+    },
+    config::ClusterConfig,
+};
+use bazaar_shop::Timestamp;
+use clap::Args;
+use futures::future::join_all;
+use tokio::{
+    task::spawn_blocking,
+    time::{sleep, timeout},
+};
+
+use self::{
+    course::{Course, Refusal, Seen},
+    report::RestoreReport,
+    upload::{Backup, Failures},
+};
+use crate::{
+    api::admin::{Replica, ready},
+    context::Context,
+    output::{
+        exit::{CliError, Exit, Failure, with_hint},
+        hint,
+    },
+};
+
+const PAUSE: Duration = Duration::from_millis(100);
+/// A replica counts as dead once it has been silent for this long. It may only be restarting, as for an earlier run.
+const RESTART_TIME: Duration = Duration::from_secs(3);
+/// How often the command asks the replicas again after one has turned it away, usually for a racing command.
+const ROUNDS_MAX: usize = 5;
+const ROUND_PAUSE: Duration = Duration::from_secs(1);
+/// How long the replicas may take to restart and elect a leader.
+const START_TIMEOUT: Duration = Duration::from_secs(120);
+/// Once the new cluster has a leader, the command waits this long for the other replicas, and then for the other processes.
+const STRAGGLER_TIMEOUT: Duration = Duration::from_secs(10);
+
+const EXAMPLES: &str = "\
+Examples:
+  bazaar restore orders.backup
+  bazaar restore orders.backup --discard-orders bazaar-5f0c2a9d81e3b746
+  gunzip <orders.backup.gz | bazaar restore -
+
+A majority of the replicas must be running. They verify the backup before any of them stops, and keep their old data. \
+The restored cluster gets a new id. If the command is interrupted, run it again. To undo it, see docs/guides/backup.md.";
+
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub struct RestoreArgs {
+    /// The backup file, or - for stdin.
+    file: PathBuf,
+    /// Let the replicas of this cluster set their data aside. Without this flag, the command says which id to pass.
+    #[arg(long, value_name = "CLUSTER")]
+    discard_orders: Vec<String>,
+}
+
+/// One run of the command.
+struct Restore<'a> {
+    context: &'a Context,
+    config: ClusterConfig,
+    replicas: Vec<Replica>,
+    consent: Vec<String>,
+}
+
+/// Runs `bazaar restore`.
+pub async fn run(context: &Context, RestoreArgs { file, discard_orders }: RestoreArgs) -> Result<()> {
+    let config = context.cluster()?;
+    let replicas = Replica::all(&config, context.frontend.caller());
+    let restore = Restore { context, config, replicas, consent: discard_orders };
+    let shown = file.display().to_string();
+    let mut backup = spawn_blocking(move || Backup::open(&file)).await??;
+    let result = carry_out(&restore, &mut backup, &shown).await;
+    context.printer.wait_for("the end of the input", backup.content.skip_rest()).await;
+    result
+}
+
+/// Uploads the backup, switches the replicas to it, and prints the report. `shown` names its file in errors.
+async fn carry_out(restore: &Restore<'_>, Backup { id, manifest, content }: &mut Backup, shown: &str) -> Result<()> {
+    let context = restore.context;
+    context.must_match_url().await?;
+
+    let (seen, course) = restore.choose(id).await?;
+    let lacking = restore.without_upload(&seen, &course, id);
+    let mut failures = Failures::new();
+    if !lacking.is_empty() {
+        let sent = context.printer.wait_for("the replicas to verify the backup", upload::send(content, lacking)).await;
+        failures = sent.with_context(|| format!("cannot restore {shown}, and no replica has stopped"))?;
+    }
+    let (plan, switched) = restore.switch_all(id, &manifest.cluster_id, &failures).await?;
+    let seen = context.printer.wait_for("the new cluster to start", restore.wait_started(&plan, &switched)).await?;
+    // So that the next command sees the new cluster. These processes need not be running, though.
+    let caller = context.frontend.caller();
+    let catalog = caller.url(&restore.config.catalog.service, "");
+    let has_moved = async {
+        while context.frontend.cluster_id().await.as_ref() != Some(&plan.cluster_id)
+            || ready(caller, &catalog).await.is_err()
+        {
+            sleep(PAUSE).await;
+        }
+    };
+    let _ = context.printer.wait_for("the frontend and the catalog", timeout(STRAGGLER_TIMEOUT, has_moved)).await;
+    context.printer.print(&RestoreReport::new(&plan, manifest, &seen, !switched.is_empty()));
+    Ok(())
+}
+
+impl Restore<'_> {
+    /// Asks all replicas for their condition. Returns those that respond, and why the others do not.
+    async fn survey(&self) -> Result<(Vec<Seen>, Vec<String>)> {
+        let ask = async |replica: &Replica| {
+            let (view, health) = tokio::try_join!(replica.restore_state(), replica.health())?;
+            let voters = health.voters.iter().map(|voter| voter.id).collect();
+            Ok::<_, Failure>(Seen { view, voters, expected_cluster: health.expected_cluster_id })
+        };
+        let (mut seen, mut silent) = (Vec::new(), Vec::new());
+        for (replica, response) in self.replicas.iter().zip(join_all(self.replicas.iter().map(ask)).await) {
+            let id = replica.id;
+            match response {
+                Ok(other) if other.view.id != id => {
+                    bail!("the address of replica {id} belongs to replica {}; correct the configuration", other.view.id)
+                }
+                Ok(response) => seen.push(response),
+                // It is running, so it must not be taken for a dead host.
+                Err(failure) if failure.is_denied() => {
+                    bail!(CliError::caused_by(&failure, format!("cannot access replica {id}: {}", with_hint(&failure))))
+                }
+                Err(failure) => silent.push(format!("replica {id}: {failure}")),
+            }
+        }
+        Ok((seen, silent))
+    }
+
+    /// Surveys the replicas, and decides what is left to do with the backup that has this id.
+    async fn choose(&self, backup: &str) -> Result<(Vec<Seen>, Course)> {
+        let configured: Vec<ReplicaId> = self.replicas.iter().map(|replica| replica.id).collect();
+        let started = Instant::now();
+        let (refusal, silent) = loop {
+            let (seen, silent) = self.context.printer.wait_for("the replicas to respond", self.survey()).await?;
+            if !silent.is_empty() && started.elapsed() < RESTART_TIME {
+                sleep(PAUSE).await;
+                continue;
+            }
+            match course::choose(&configured, &seen, backup, &self.consent) {
+                Ok(course) => return Ok((seen, course)),
+                Err(refusal) => break (refusal, silent.join(", ")),
+            }
+        };
+        bail!(match refusal {
+            Refusal::TooFew => {
+                let why = format!(
+                    "a restore needs a majority of the replicas ({silent}); start them, even if they are empty"
+                );
+                CliError::new(Exit::Unavailable, why)
+            }
+            Refusal::OldVotersRemain(ids) => {
+                let ids = ids.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+                let why = format!(
+                    "the old cluster could keep trading with the replicas {ids}, which are unreachable or not in the \
+                     configuration; add them to it, or start them"
+                );
+                CliError::new(Exit::Refused, why)
+            }
+            Refusal::NoConsent(clusters) => {
+                let flags: Vec<String> = clusters.iter().map(|id| format!("--discard-orders {id}")).collect();
+                let why = format!(
+                    "a restore replaces cluster {}, and sets aside all its orders that the backup lacks; to agree, add: {}",
+                    Vec::from_iter(clusters).join(" and "),
+                    flags.join(" ")
+                );
+                CliError::new(Exit::Refused, why)
+            }
+        })
+    }
+
+    /// The consent to send to a replica: the id of its own cluster, if the operator has named it.
+    fn consent_for(&self, replica: &Seen) -> Option<String> {
+        replica.view.cluster_id.clone().filter(|own| self.consent.contains(own))
+    }
+
+    /// The replicas that `course` switches, in its order.
+    fn targets<'s>(&'s self, seen: &'s [Seen], course: &'s Course) -> impl Iterator<Item = (&'s Replica, &'s Seen)> {
+        course.targets.iter().filter_map(|id| {
+            Some((self.replicas.iter().find(|it| it.id == *id)?, seen.iter().find(|it| it.view.id == *id)?))
+        })
+    }
+
+    /// The targets that do not have the backup with this id yet.
+    fn without_upload<'s>(
+        &'s self,
+        seen: &'s [Seen],
+        course: &'s Course,
+        backup: &str,
+    ) -> Vec<(&'s Replica, UploadQuery)> {
+        let lacking =
+            self.targets(seen, course).filter(|(_, it)| it.view.upload.as_ref().is_none_or(|it| it.backup != backup));
+        lacking.map(|(replica, seen)| (replica, UploadQuery { discard_orders: self.consent_for(seen) })).collect()
+    }
+
+    /// Switches all replicas that can take part to the `backup` of the cluster `origin`. Returns the plan, and the
+    /// replicas that this run has switched. `failures` are those of this run's upload.
+    async fn switch_all(
+        &self,
+        backup: &str,
+        origin: &str,
+        failures: &Failures,
+    ) -> Result<(RestorePlan, Vec<ReplicaId>)> {
+        let mut switched = Vec::new();
+        let mut obstacle = String::new();
+        // A replica that has agreed to a plan is silent while it restarts. This run must not make a second plan then.
+        let mut begun: Option<RestorePlan> = None;
+        for _ in 0..ROUNDS_MAX {
+            let (seen, course) = self.choose(backup).await?;
+            if let Some((replica, _)) = self.without_upload(&seen, &course, backup).first() {
+                let id = replica.id;
+                let cause = failures.get(&id).map_or("it was down, or another restore is running".into(), with_hint);
+                let why = format!(
+                    "replica {id} does not have the backup ({cause}); see its log and run this command again, or stop \
+                     that replica to go on without it"
+                );
+                bail!(CliError::new(Exit::Unavailable, why));
+            }
+            let plan = course.resumed.clone().or(begun.clone()).unwrap_or_else(|| {
+                let now_ms = Timestamp::of(SystemTime::now()).millis();
+                course::new_plan(&self.config.replicas, &seen, (backup, origin), now_ms, rand::random())
+            });
+            let switching = async {
+                for (replica, seen) in self.targets(&seen, &course) {
+                    let request = SwitchRequest { plan: Some(plan.clone()), discard_orders: self.consent_for(seen) };
+                    let response = replica.switch(&request).await;
+                    // Without a response, the replica may have agreed too.
+                    if !matches!(response, Err(Failure::Api(_))) {
+                        begun = Some(plan.clone());
+                    }
+                    response.map_err(|failure| (replica.id, failure))?;
+                    switched.push(replica.id);
+                }
+                Ok(())
+            };
+            let Err((id, failure)) = switching.await else { return Ok((plan, switched)) };
+            obstacle = format!("cannot switch replica {id}: {}", with_hint(&failure));
+            ensure!(!failure.is_denied(), CliError::caused_by(&failure, obstacle));
+            sleep(ROUND_PAUSE).await;
+        }
+        bail!(unfinished(&obstacle))
+    }
+
+    /// Waits until the cluster of `plan` has a leader, and the `switched` replicas are back. Returns the last survey.
+    async fn wait_started(&self, plan: &RestorePlan, switched: &[ReplicaId]) -> Result<Vec<Seen>> {
+        let leads = async |replica: &Replica| {
+            let health = replica.health().await;
+            health
+                .is_ok_and(|it| it.role == Role::Leader && it.ready && it.cluster_id.as_ref() == Some(&plan.cluster_id))
+        };
+        let started = Instant::now();
+        while !join_all(self.replicas.iter().map(leads)).await.contains(&true) {
+            ensure!(started.elapsed() < START_TIMEOUT, unfinished("the new cluster has no leader"));
+            sleep(PAUSE).await;
+        }
+        let elected = Instant::now();
+        loop {
+            let (seen, _) = self.survey().await?;
+            let is_back = |id: &ReplicaId| seen.iter().any(|it| it.view.id == *id && it.is_in(plan));
+            if switched.iter().all(is_back) || elected.elapsed() > STRAGGLER_TIMEOUT {
+                return Ok(seen);
+            }
+            sleep(PAUSE).await;
+        }
+    }
+}
+
+/// The error for a restore that some replicas may have begun.
+fn unfinished(why: &str) -> CliError {
+    let next = format!("see {}, and run this command again", hint::quoted("status"));
+    CliError::new(Exit::Unavailable, format!("the restore is not finished: {why}; {next}"))
+}

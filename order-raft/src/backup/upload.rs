@@ -1,0 +1,112 @@
+//! Receives a backup for a restore, while the replica keeps running.
+//!
+//! Everything that can be wrong with a backup must show here, because no replica has stopped yet.
+
+use std::{
+    fs::{self, File},
+    io::{self, Read},
+    path::{Path, PathBuf},
+};
+
+use anyhow::{Context, Result};
+use bazaar_protocol::api::restore::Upload;
+use bazaar_runtime::{
+    backup::{Reader, Sink},
+    storage::{data_dir::write_durably, disk::require_room},
+};
+
+use super::manifest::{check_content, check_format};
+use crate::{
+    membership::identity::new_incarnation,
+    snapshot_dir::{SnapshotDir, SnapshotFile},
+    state_machine::store::{Faults, StateDb},
+};
+
+/// The directory gets this name only when it is complete, verified and durable.
+const DIRECTORY: &str = "upload";
+const DRAFT_DIRECTORY: &str = "upload.partial";
+/// Inside the directory: the [`Upload`], and the state database.
+const DESCRIPTION_FILE: &str = "upload.json";
+const STATE_DIRECTORY: &str = "state";
+
+/// Where the replica with the data directory `data` keeps an upload.
+pub(crate) fn directory(data: &Path) -> PathBuf {
+    data.join(DIRECTORY)
+}
+
+/// The state database of the upload.
+pub(super) fn state(data: &Path) -> PathBuf {
+    directory(data).join(STATE_DIRECTORY)
+}
+
+/// The upload in the data directory `data`, if there is one. Blocks.
+pub(crate) fn stored(data: &Path) -> Option<Upload> {
+    serde_json::from_slice(&fs::read(directory(data).join(DESCRIPTION_FILE)).ok()?).ok()
+}
+
+/// Unpacks and verifies a backup, in place of any earlier upload. A failure leaves none of its files behind. Blocks.
+pub(crate) fn receive(data: &Path, backup: Reader<impl Read>) -> Result<()> {
+    check_format(backup.manifest())?;
+    discard(data)?;
+    let draft = data.join(DRAFT_DIRECTORY);
+    let completed = unpack(&draft, backup).and_then(|()| {
+        fs::rename(&draft, directory(data))?;
+        Ok(File::open(data)?.sync_all()?)
+    });
+    completed.or_else(|error| discard(data).and(Err(error)))
+}
+
+fn unpack(draft: &Path, backup: Reader<impl Read>) -> Result<()> {
+    let state = SnapshotDir { path: draft.join(STATE_DIRECTORY) };
+    fs::create_dir_all(&state.path).with_context(|| format!("cannot create {}", state.path.display()))?;
+    require_room(draft, backup.manifest().files.iter().fold(0, |sum, file| file.bytes.saturating_add(sum)))?;
+    let upload = Upload { backup: backup.id().to_owned(), incarnation: new_incarnation() };
+    let manifest = backup.unpack(&mut SharedDisk(state.clone()))?.manifest;
+    check_content(&state, &manifest)?;
+    StateDb::verify(&state.path)?;
+    // Open it once for writing, as the switch will. That also checks that this binary supports the cluster version.
+    StateDb::open(&state.path, Faults::new(None))?.load()?;
+    state.sync()?;
+    Ok(write_durably(&draft.join(DESCRIPTION_FILE), &serde_json::to_vec(&upload)?)?)
+}
+
+/// Checks that the upload can still be opened, and deletes it otherwise. It may have been waiting for days. Blocks.
+///
+/// This reads only a little. Corruption deep inside a file is found and repaired later, as in any other state.
+pub(crate) fn check_intact(data: &Path) -> Result<()> {
+    let Err(error) = StateDb::position_in(&state(data)) else { return Ok(()) };
+    discard(data)?;
+    Err(error.context("its upload has become corrupt"))
+}
+
+/// Checks the free space again before each file. Trades, or other replicas on the same disk, may be using it up.
+struct SharedDisk(SnapshotDir);
+
+impl Sink for SharedDisk {
+    type File = File;
+
+    fn create(&mut self, file: &SnapshotFile) -> io::Result<File> {
+        require_room(&self.0.path, file.bytes)?;
+        self.0.create(file)
+    }
+}
+
+/// Deletes the upload, complete or not. Blocks.
+pub(super) fn discard(data: &Path) -> Result<()> {
+    discard_draft(data)?;
+    if directory(data).exists() {
+        // Rename it first, so that a crash cannot leave half of the files under the name of a complete upload.
+        fs::rename(directory(data), data.join(DRAFT_DIRECTORY))?;
+        File::open(data)?.sync_all()?;
+    }
+    discard_draft(data)
+}
+
+/// Deletes what an interrupted upload has left. Blocks.
+pub(crate) fn discard_draft(data: &Path) -> Result<()> {
+    let draft = data.join(DRAFT_DIRECTORY);
+    if draft.exists() {
+        fs::remove_dir_all(&draft).with_context(|| format!("cannot delete {}", draft.display()))?;
+    }
+    Ok(())
+}

@@ -1,0 +1,175 @@
+//! The routes through which `bazaar restore` uploads a backup and switches a replica to it (ADR 0033). A replica serves
+//! them in every condition: while it runs Raft, waits to join a cluster, or is corrupt.
+
+use std::{path::PathBuf, sync::Arc, time::Duration};
+
+use axum::{
+    Router,
+    body::Body,
+    extract::State,
+    routing::{get, post},
+};
+use bazaar_protocol::{
+    ErrorKind,
+    api::{
+        Data,
+        restore::{RESTORE_PATH, RestoreView, SwitchRequest, UPLOAD_PATH, UploadQuery},
+    },
+    config::ReplicaConfig,
+};
+use bazaar_runtime::{
+    ApiFailure, Auth, Json, JsonResponse, Query, Tls,
+    backup::{NullSink, Reader},
+    offload,
+    security::{audit::Requester, auth::tokens::Permission, tls::Identity},
+    telemetry::warnings::{self, Topic},
+};
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore},
+    time::sleep,
+};
+use tokio_util::sync::CancellationToken;
+
+use crate::{
+    backup::{chunks, switch, upload},
+    membership::joining::BOOTSTRAP_BODY_BYTES_MAX,
+};
+
+/// How often a replica with an unused upload checks whether the operator has deleted it.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+
+/// What the routes keep for as long as the process runs.
+#[derive(Debug)]
+pub struct Restorer {
+    replica: ReplicaConfig,
+    data: PathBuf,
+    /// Allows one upload or switch at a time. A switch never gives its permit back.
+    idle: Arc<Semaphore>,
+    /// Cancelled to stop the replica once a switch is recorded.
+    stop: CancellationToken,
+}
+
+impl Restorer {
+    /// `replica` is this replica's part of the configuration, and `data` its data directory.
+    pub fn new(replica: ReplicaConfig, data: PathBuf, stop: CancellationToken) -> Arc<Self> {
+        let restorer = Arc::new(Self { replica, data, idle: Arc::new(Semaphore::new(1)), stop });
+        tokio::spawn(warn_while_unused(upload::directory(&restorer.data)));
+        restorer
+    }
+
+    /// Builds the routes, with the permissions of those for `bazaar init`. `cluster` returns the cluster whose data the
+    /// replica has now.
+    pub(crate) fn routes(
+        self: &Arc<Self>,
+        cluster: impl Fn() -> Option<String> + Send + Sync + 'static,
+        tls: &Tls,
+        auth: &Auth,
+    ) -> Router {
+        let changes = Router::new().route(UPLOAD_PATH, post(receive_upload)).route(RESTORE_PATH, post(begin_switch));
+        let routes = auth.guard(|_| Some(Permission::Admin), changes).route(RESTORE_PATH, get(show));
+        let shared = Shared { restorer: Arc::clone(self), cluster: Arc::new(cluster) };
+        tls.only(|who| who == Identity::Operator, routes).with_state(shared)
+    }
+
+    fn claim(&self) -> Result<OwnedSemaphorePermit, ApiFailure> {
+        let busy = |_| ApiFailure::new(ErrorKind::Overloaded, "it is busy with another restore; try again later");
+        Arc::clone(&self.idle).try_acquire_owned().map_err(busy)
+    }
+}
+
+#[derive(Clone)]
+struct Shared {
+    restorer: Arc<Restorer>,
+    cluster: Arc<dyn Fn() -> Option<String> + Send + Sync>,
+}
+
+impl Shared {
+    /// Blocks.
+    fn view(&self) -> RestoreView {
+        let Restorer { replica, data, .. } = &*self.restorer;
+        RestoreView {
+            id: replica.id,
+            cluster_id: (self.cluster)(),
+            upload: upload::stored(data),
+            switched: switch::last(data),
+        }
+    }
+}
+
+async fn show(State(shared): State<Shared>) -> JsonResponse<Data<RestoreView>> {
+    JsonResponse(Data { data: offload(move || shared.view()).await })
+}
+
+/// Receives and verifies a backup. Responds when it is durable.
+async fn receive_upload(
+    State(shared): State<Shared>,
+    requester: Requester,
+    Query(query): Query<UploadQuery>,
+    body: Body,
+) -> Result<JsonResponse<Data<RestoreView>>, ApiFailure> {
+    requester.log("receive a backup for a restore");
+    switch::check_consent((shared.cluster)().as_deref(), query.discard_orders.as_deref())?;
+    let permit = shared.restorer.claim()?;
+    let data = shared.restorer.data.clone();
+    let runtime = tokio::runtime::Handle::current();
+    // The permit moves to the other thread, which continues even if the client disconnects.
+    let received = chunks::consume(body.into_data_stream(), move |input| {
+        let backup = Reader::open(input)?;
+        // A racing command may already have made a plan with the stored upload, so keep that one.
+        if upload::stored(&data).is_some_and(|stored| stored.backup == backup.id()) {
+            drop(permit);
+            return Ok(backup.unpack(&mut NullSink).map(drop)?);
+        }
+        upload::receive(&data, backup)?;
+        runtime.spawn(warn_while_unused(upload::directory(&data)));
+        Ok(())
+    });
+    // RocksDB's errors can quote a forged file.
+    received.await.map_err(|error| ApiFailure::invalid(without_controls(&format!("{error:#}"))))?;
+    Ok(show(State(shared)).await)
+}
+
+/// Records a switch, and then stops the replica so that it restarts.
+async fn begin_switch(
+    State(shared): State<Shared>,
+    requester: Requester,
+    Json(request): Json<SwitchRequest, BOOTSTRAP_BODY_BYTES_MAX>,
+) -> Result<JsonResponse<Data<RestoreView>>, ApiFailure> {
+    match &request.plan {
+        Some(plan) => requester.log(format_args!("set the data aside and restore cluster {:?}", plan.cluster_id)),
+        None => requester.log("set the data aside"),
+    }
+    let permit = shared.restorer.claim()?;
+    // All steps run on the other thread, so that a client that disconnects cannot separate the record from the stop.
+    offload(move || {
+        let Restorer { replica, data, stop, .. } = &*shared.restorer;
+        let view = shared.view();
+        if switch::check(&view, &replica.peers.to_string(), &request)? {
+            let begun = switch::begin(data, view.cluster_id.clone(), request.plan);
+            begun.map_err(|error| ApiFailure::new(ErrorKind::Internal, format!("{error:#}")))?;
+            permit.forget();
+            stop.cancel();
+        }
+        Ok(JsonResponse(Data { data: view }))
+    })
+    .await
+}
+
+/// Keeps a warning in the status for as long as the directory of an `upload` exists.
+async fn warn_while_unused(upload: PathBuf) {
+    let text = format!(
+        "a restore is not finished; if it was interrupted, run the same command again; if this replica no longer needs the \
+         backup, delete {}",
+        upload.display()
+    );
+    while tokio::fs::try_exists(&upload).await.unwrap_or(true) {
+        warnings::set(Topic::Backup, "upload", Some(text.clone()));
+        sleep(LOOK_EVERY).await;
+    }
+    warnings::set(Topic::Backup, "upload", None);
+}
+
+/// Replaces the characters that a terminal would interpret.
+fn without_controls(text: &str) -> String {
+    text.replace(char::is_control, "\u{fffd}")
+}
