@@ -91,19 +91,21 @@
 //!
 //! `docs/internals/openraft.md` lists where we go beyond plain Raft, and why each addition is safe.
 //!
-//! # Where to begin
+//! # What to read
 //!
-//! Follow a trade. [`http`] receives the request, and [`node`] checks that this replica leads. The [`proposer`] adds
-//! the trade to a log entry. Raft sends the entry over the [`network`] to a quorum of [log stores](raft::log_store),
-//! and the [`state_machine`] applies it. Finally [`catalog_sync`] notifies the catalog and releases the response.
+//! `docs/internals/reading-list.md` links the functions on four paths: a trade, an election, and a catch-up by log and
+//! by snapshot. If you know openraft, you can also start with [`adapters`], which implements its three traits.
 //!
 //! Each module imports only those before it: [`metrics`], [`raft`], [`state_machine`], [`membership`], [`backup`],
-//! [`network`], [`leadership`], [`catalog_sync`], [`proposer`], [`node`], [`http`], [`startup`].
+//! [`network`], [`adapters`], [`leadership`], [`catalog_sync`], [`proposer`], [`node`], `jobs`, [`replica`], [`http`],
+//! [`startup`].
 
+pub mod adapters;
 pub mod backup;
 pub mod catalog_sync;
 mod cli;
 pub mod http;
+mod jobs;
 pub mod leadership;
 pub mod membership;
 pub mod metrics;
@@ -111,6 +113,7 @@ pub mod network;
 pub mod node;
 pub mod proposer;
 pub mod raft;
+pub mod replica;
 pub mod startup;
 pub mod state_machine;
 

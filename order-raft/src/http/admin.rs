@@ -27,7 +27,7 @@ use tokio::{sync::Mutex, task::spawn_blocking};
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::{router::OpenApiRouter, routes};
 
-use super::{admin_state::Admin, outline::Outline, restore::Restorer};
+use super::{outline::Outline, restore::Restorer};
 use crate::{
     http::{LEADER_ERRORS, backup, gauges, service::health_routes},
     membership::joining,
@@ -37,6 +37,7 @@ use crate::{
         fault::Fault,
         log_store::view::{entry_view, log_view, position},
     },
+    replica::Replica,
     state_machine::invariants,
 };
 
@@ -44,12 +45,11 @@ const ADMIN_BODY_BYTES_MAX: usize = 64 * 1024;
 /// The maximum number of log entries in a response.
 pub(super) const LOG_ENTRIES_MAX: usize = 1_000;
 
-type Shared = State<Arc<Admin>>;
+type Shared = State<Arc<Replica>>;
 
 /// Builds the routes of the admin listener. With TLS, each group admits only the kinds of processes that need it.
 /// Changes also pass the admin token check.
-pub fn routes(admin: Admin, restorer: &Arc<Restorer>, tls: &Tls, auth: &Auth) -> Routes {
-    let admin = Arc::new(admin);
+pub fn routes(replica: Arc<Replica>, restorer: &Arc<Restorer>, tls: &Tls, auth: &Auth) -> Routes {
     let changes = OpenApiRouter::default()
         .routes(routes!(snapshot))
         .routes(routes!(transfer))
@@ -72,12 +72,12 @@ pub fn routes(admin: Admin, restorer: &Arc<Restorer>, tls: &Tls, auth: &Auth) ->
         .route("/admin/rejoin", post(rejoin))
         .routes(routes!(read_index));
     let replicas = tls.only(|who| matches!(who, Identity::Replica(_)), replicas);
-    let routes = changes.merge(dashboard).merge(operator).merge(replicas).with_state(Arc::clone(&admin));
-    let routes = routes.merge(backup::state_route(Some(backup::Source::of(&admin)), tls).into());
-    let cluster_id = admin.node.cluster_id().to_owned();
+    let routes = changes.merge(dashboard).merge(operator).merge(replicas).with_state(Arc::clone(&replica));
+    let routes = routes.merge(backup::state_route(Some(backup::Source::of(&replica)), tls).into());
+    let cluster_id = replica.view.cluster_id().to_owned();
     let routes = routes.merge(restorer.routes(move || Some(cluster_id.clone()), tls, auth).into());
-    let routes = routes.merge(health_routes(Arc::clone(&admin.node)));
-    let routes = routes.merge(liveness_and_metrics(move || gauges::update(&admin)));
+    let routes = routes.merge(health_routes(Arc::clone(&replica)));
+    let routes = routes.merge(liveness_and_metrics(move || gauges::update(&replica)));
     let about = "The state of this replica, snapshots, backups, leadership transfers and membership changes. The state \
                  is read locally, without a quorum, and may contain trades that are not acknowledged yet. A replica \
                  that has not joined a cluster returns 503 `no_leader` for most requests.";
@@ -96,32 +96,33 @@ fn store_failed(fault: Fault) -> ApiFailure {
     responses((status = 200, description = "The state.", body = Data<RaftView>)),
     extensions(("x-errors" = json!([ErrorKind::NoLeader]))),
 )]
-async fn raft(State(admin): Shared) -> Result<Outline<Data<RaftView>>, ApiFailure> {
+async fn raft(State(replica): Shared) -> Result<Outline<Data<RaftView>>, ApiFailure> {
     // Measure the files on another thread, so that a slow disk does not delay heartbeats.
-    let shared = Arc::clone(&admin);
+    let shared = Arc::clone(&replica);
     let measured = spawn_blocking(move || disk(&shared)).await;
     let disk = measured.map_err(|error| ApiFailure::new(ErrorKind::Internal, error.to_string()))??;
-    let metrics = admin.node.raft_metrics();
-    let status = admin.node.status();
-    let totals = admin.state.totals();
+    let metrics = replica.view.raft_metrics();
+    let status = replica.node.status();
+    let totals = replica.state.totals();
     let leads = status.role == bazaar_protocol::api::Role::Leader;
-    let mut members = admin.node.members().members;
+    let mut members = replica.view.members().members;
     if !leads {
         // Only the leader knows the lags. A follower does not even know its own, so it shows none.
         members.iter_mut().for_each(|member| (member.lag, member.lag_ms) = (None, None));
     }
     let last = metrics.last_log_index;
-    let followers = members.iter().filter(|member| leads && member.id != admin.node.id()).map(|member| FollowerView {
-        id: member.id,
-        incarnation: member.incarnation,
-        matched: member.lag.zip(last).map(|(lag, last)| last.saturating_sub(lag)),
-        lag: member.lag,
-        lag_ms: member.lag_ms,
-        problem: member.problem.clone(),
-    });
+    let followers =
+        members.iter().filter(|member| leads && member.id != replica.view.id()).map(|member| FollowerView {
+            id: member.id,
+            incarnation: member.incarnation,
+            matched: member.lag.zip(last).map(|(lag, last)| last.saturating_sub(lag)),
+            lag: member.lag,
+            lag_ms: member.lag_ms,
+            problem: member.problem.clone(),
+        });
     let view = RaftView {
-        id: admin.node.id(),
-        cluster_id: admin.node.cluster_id().to_owned(),
+        id: replica.view.id(),
+        cluster_id: replica.view.cluster_id().to_owned(),
         role: status.role,
         term: status.term,
         vote: VoteView {
@@ -129,32 +130,32 @@ async fn raft(State(admin): Shared) -> Result<Outline<Data<RaftView>>, ApiFailur
             candidate: metrics.vote.leader_id.voted_for.replica,
             committed: metrics.vote.committed,
         },
-        leader: admin.node.present_leader(&status),
-        problem: admin.node.why_no_progress(status.role),
+        leader: replica.view.present_leader(&status),
+        problem: replica.view.why_no_progress(status.role),
         log: log_view(&metrics),
         snapshot: metrics.snapshot.map(position),
-        snapshot_problem: admin.state.snapshot_problem(),
+        snapshot_problem: replica.state.snapshot_problem(),
         followers: followers.collect(),
         membership: MembershipView { set_at: metrics.membership_config.log_id().map(position), members },
         quorum_ack_age_ms: status.quorum_ack_age_ms(Instant::now()),
-        released: leads.then(|| admin.gate.released()),
-        catalog_exposed: leads.then(|| admin.gate.catalog_exposed()),
+        released: leads.then(|| replica.gate.released()),
+        catalog_exposed: leads.then(|| replica.gate.catalog_exposed()),
         disk,
         digest: DigestView { number: totals.orders, digest: totals.digest.to_string(), orders: totals.orders },
-        events: admin.events.all(),
+        events: replica.events.all(),
     };
     Ok(Outline(Data { data: view }))
 }
 
 /// Measures the disk usage of the log and the state. Blocks.
-fn disk(admin: &Admin) -> Result<DiskView, ApiFailure> {
+fn disk(replica: &Replica) -> Result<DiskView, ApiFailure> {
     // Count all log files, because the newest entries are only in RocksDB's write-ahead log. Skip concurrently deleted
     // files.
-    let files = fs::read_dir(admin.data.join(LOG_DIRECTORY)).into_iter().flatten();
+    let files = fs::read_dir(replica.data.join(LOG_DIRECTORY)).into_iter().flatten();
     let log_bytes = files.filter_map(|file| Some(file.ok()?.metadata().ok()?.len())).sum();
-    let state_bytes = admin.state.file_bytes().map_err(store_failed)?;
+    let state_bytes = replica.state.file_bytes().map_err(store_failed)?;
     // For the size per order, count only the orders in the state's files. The newest ones take no space there yet.
-    let orders = admin.state.orders_in_files().map_err(store_failed)?;
+    let orders = replica.state.orders_in_files().map_err(store_failed)?;
     Ok(DiskView { log_bytes, state_bytes, state_bytes_per_order: state_bytes.checked_div(orders) })
 }
 
@@ -178,13 +179,13 @@ struct LogQuery {
     responses((status = 200, description = "The entries.", body = Data<Vec<EntryView>>)),
     extensions(("x-errors" = json!([ErrorKind::NoLeader]))),
 )]
-async fn log(State(admin): Shared, Query(query): Query<LogQuery>) -> Result<Response, ApiFailure> {
+async fn log(State(replica): Shared, Query(query): Query<LogQuery>) -> Result<Response, ApiFailure> {
     let limit = query.limit.unwrap_or(100);
     if !(1..=LOG_ENTRIES_MAX).contains(&limit) {
         return Err(ApiFailure::invalid(format!("limit must be 1 to {LOG_ENTRIES_MAX}")));
     }
-    let log = admin.log.clone();
-    let committed = admin.node.status().committed;
+    let log = replica.log.clone();
+    let committed = replica.node.status().committed;
     let response = offload(move || -> io::Result<Response> {
         let entries = log.entries(query.after, limit)?;
         let views = entries.iter().map(|entry| entry_view(entry, committed));
@@ -209,12 +210,12 @@ struct DigestQuery {
     extensions(("x-errors" = json!([ErrorKind::NoLeader, ErrorKind::OrderNotFound]))),
 )]
 async fn digest(
-    State(admin): Shared,
+    State(replica): Shared,
     Query(query): Query<DigestQuery>,
 ) -> Result<JsonResponse<Data<DigestView>>, ApiFailure> {
-    let totals = admin.state.totals();
+    let totals = replica.state.totals();
     let number = query.number.unwrap_or(totals.orders);
-    let db = admin.state.flush_db().map_err(store_failed)?;
+    let db = replica.state.flush_db().map_err(store_failed)?;
     let found = offload(move || db.digest_at(number)).await.map_err(store_failed)?;
     let digest = found.ok_or_else(|| {
         let text = format!("order {number} not found; this replica has {} orders", totals.orders);
@@ -231,9 +232,9 @@ async fn digest(
     responses((status = 200, description = "The inventory.", body = Data<Inventory>)),
     extensions(("x-errors" = json!([ErrorKind::NoLeader]))),
 )]
-async fn inventory(State(admin): Shared) -> Result<Response, ApiFailure> {
+async fn inventory(State(replica): Shared) -> Result<Response, ApiFailure> {
     let response = offload(move || -> Result<_, Fault> {
-        let found = admin.state.inventory()?;
+        let found = replica.state.inventory()?;
         let stocks = found.stocks.iter().map(InventoryStock::from).collect();
         let data = Inventory { log_index: found.log_index, events: found.events, stocks };
         Ok(JsonResponse(Data { data }).into_response())
@@ -249,14 +250,14 @@ async fn inventory(State(admin): Shared) -> Result<Response, ApiFailure> {
     responses((status = 200, description = "One finding for each invariant.", body = Data<Vec<Finding>>)),
     extensions(("x-errors" = json!([ErrorKind::NoLeader]))),
 )]
-async fn audit(State(admin): Shared) -> Result<JsonResponse<Data<Vec<Finding>>>, ApiFailure> {
+async fn audit(State(replica): Shared) -> Result<JsonResponse<Data<Vec<Finding>>>, ApiFailure> {
     // An audit is slow, so it does not use `offload`, where reads would queue behind it. This lock allows one audit at
     // a time, because several could saturate all cores.
     static RUNNING: Mutex<()> = Mutex::const_new(());
     let running = RUNNING.lock().await;
     let findings = spawn_blocking(move || {
         let _running = running;
-        invariants::verify(&*admin.state.flush_db()?)
+        invariants::verify(&*replica.state.flush_db()?)
     });
     let findings = findings.await.map_err(|error| ApiFailure::new(ErrorKind::Internal, error.to_string()))?;
     Ok(JsonResponse(Data { data: findings.map_err(store_failed)? }))
@@ -270,8 +271,8 @@ async fn audit(State(admin): Shared) -> Result<JsonResponse<Data<Vec<Finding>>>,
     responses((status = 200, description = "The log index.", body = Data<ReadIndex>)),
     extensions(("x-errors" = json!([LEADER_ERRORS]))),
 )]
-async fn read_index(State(admin): Shared) -> Result<JsonResponse<Data<ReadIndex>>, ApiFailure> {
-    Ok(JsonResponse(Data { data: admin.node.read_index().await? }))
+async fn read_index(State(replica): Shared) -> Result<JsonResponse<Data<ReadIndex>>, ApiFailure> {
+    Ok(JsonResponse(Data { data: replica.node.read_index().await? }))
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -290,16 +291,16 @@ struct SnapshotQuery {
     extensions(("x-errors" = json!([ErrorKind::NoLeader, ErrorKind::Overloaded]))),
 )]
 async fn snapshot(
-    State(admin): Shared,
+    State(replica): Shared,
     requester: Requester,
     Query(query): Query<SnapshotQuery>,
 ) -> Result<JsonResponse<Data<SnapshotStart>>, ApiFailure> {
     let purged = if query.compact {
         requester.log("compact the log");
-        Some(admin.node.compact_log().await?)
+        Some(replica.purger.compact_log().await?)
     } else {
         requester.log("take a snapshot");
-        admin.node.start_snapshot().await?;
+        replica.purger.start_snapshot().await?;
         None
     };
     Ok(JsonResponse(Data { data: SnapshotStart { started: true, purged } }))
@@ -311,8 +312,8 @@ async fn snapshot(
     responses((status = 200, description = "The members.", body = Data<Members>)),
     extensions(("x-errors" = json!([ErrorKind::NoLeader]))),
 )]
-async fn members(State(admin): Shared) -> JsonResponse<Data<Members>> {
-    JsonResponse(Data { data: admin.node.members() })
+async fn members(State(replica): Shared) -> JsonResponse<Data<Members>> {
+    JsonResponse(Data { data: replica.view.members() })
 }
 
 /// Add, promote or remove a member
@@ -333,7 +334,7 @@ async fn members(State(admin): Shared) -> JsonResponse<Data<Members>> {
     extensions(("x-errors" = json!([LEADER_ERRORS, ErrorKind::MembershipConflict, ErrorKind::MembershipBusy]))),
 )]
 async fn change_members(
-    State(admin): Shared,
+    State(replica): Shared,
     requester: Requester,
     Json(change): Json<MemberChange, ADMIN_BODY_BYTES_MAX>,
 ) -> Result<JsonResponse<Data<Members>>, ApiFailure> {
@@ -344,27 +345,32 @@ async fn change_members(
         MemberChange::Remove { id } => requester.log(format_args!("remove replica {id}")),
         MemberChange::CheckStop { .. } => {}
     }
-    Ok(JsonResponse(Data { data: admin.node.change_members(change).await? }))
+    Ok(JsonResponse(Data { data: replica.members.change_members(change).await? }))
 }
 
 /// Handles `POST /admin/join` on a replica that is already a member. The leader retries that request if the first
 /// response was lost.
 async fn join(
-    State(admin): Shared,
+    State(replica): Shared,
     Json(request): Json<JoinRequest, ADMIN_BODY_BYTES_MAX>,
 ) -> Result<JsonResponse<JoinReply>, ApiFailure> {
-    joining::join_reply(admin.node.id(), admin.node.raft_id().incarnation, Some(admin.node.cluster_id()), &request)
+    joining::join_reply(
+        replica.view.id(),
+        replica.view.raft_id().incarnation,
+        Some(replica.view.cluster_id()),
+        &request,
+    )
 }
 
 /// Handles `POST /admin/rejoin` on the leader. A replica whose log was corrupt sends it to rejoin the cluster.
 async fn rejoin(
-    State(admin): Shared,
+    State(replica): Shared,
     requester: Requester,
     Json(request): Json<RejoinRequest, ADMIN_BODY_BYTES_MAX>,
 ) -> Result<JsonResponse<RejoinReply>, ApiFailure> {
-    admin.node.admit()?;
+    replica.node.admit()?;
     requester.log(format_args!("readmit replica {} after its repair", request.replica()));
-    Ok(JsonResponse(admin.node.readmit(request).await?))
+    Ok(JsonResponse(replica.members.readmit(request).await?))
 }
 
 /// The bootstrap state of this replica
@@ -372,10 +378,10 @@ async fn rejoin(
     get, path = "/admin/bootstrap", operation_id = "get_bootstrap", tag = "operations",
     responses((status = 200, description = "The bootstrap state.", body = Data<BootstrapView>)),
 )]
-async fn bootstrap_view(State(admin): Shared) -> JsonResponse<Data<BootstrapView>> {
-    let id = admin.node.id();
-    let incarnation = admin.node.raft_id().incarnation;
-    let cluster_id = Some(admin.node.cluster_id().to_owned());
+async fn bootstrap_view(State(replica): Shared) -> JsonResponse<Data<BootstrapView>> {
+    let id = replica.view.id();
+    let incarnation = replica.view.raft_id().incarnation;
+    let cluster_id = Some(replica.view.cluster_id().to_owned());
     JsonResponse(Data {
         data: BootstrapView {
             id,
@@ -411,15 +417,15 @@ enum BootstrapRequest {
     extensions(("x-errors" = json!([ErrorKind::WrongCluster, ErrorKind::MembershipConflict]))),
 )]
 async fn bootstrap_step(
-    admin: Shared,
+    replica: Shared,
     Json(step): Json<BootstrapStep, { joining::BOOTSTRAP_BODY_BYTES_MAX }>,
 ) -> Result<JsonResponse<Data<BootstrapView>>, ApiFailure> {
     let (BootstrapStep::Prepare(plan) | BootstrapStep::Begin(plan)) = step;
-    if plan.cluster_id != admin.node.cluster_id() {
-        let text = format!("replica {} belongs to cluster {}", admin.node.id(), admin.node.cluster_id());
+    if plan.cluster_id != replica.view.cluster_id() {
+        let text = format!("replica {} belongs to cluster {}", replica.view.id(), replica.view.cluster_id());
         return Err(ApiFailure::new(ErrorKind::WrongCluster, text));
     }
-    Ok(bootstrap_view(admin).await)
+    Ok(bootstrap_view(replica).await)
 }
 
 /// Transfer the leadership to another voter
@@ -434,29 +440,29 @@ async fn bootstrap_step(
     extensions(("x-errors" = json!([LEADER_ERRORS, ErrorKind::TransferFailed]))),
 )]
 async fn transfer(
-    State(admin): Shared,
+    State(replica): Shared,
     requester: Requester,
     Json(body): Json<Transfer, ADMIN_BODY_BYTES_MAX>,
 ) -> Result<JsonResponse<Data<Transfer>>, ApiFailure> {
     requester.log(format_args!("transfer leadership to replica {}", body.to));
     // The target already leads, for example because the client retried. Report success.
-    if admin.node.hears_leader() && admin.node.status().leader == Some(body.to) {
+    if replica.view.hears_leader() && replica.node.status().leader == Some(body.to) {
         return Ok(JsonResponse(Data { data: body }));
     }
-    admin.node.admit()?;
-    let report = admin.node.raft_metrics();
+    replica.node.admit()?;
+    let report = replica.view.raft_metrics();
     // During a membership change, a replica number may have two incarnations. Use the newer configuration's.
     let newest = report.membership_config.membership().get_joint_config().last();
     let to = newest.and_then(|voters| voters.iter().find(|voter| voter.replica == body.to).copied());
     let to = to.ok_or_else(|| ApiFailure::invalid(format!("replica {} is not a voter", body.to)))?;
-    if to == admin.node.raft_id() {
+    if to == replica.view.raft_id() {
         return Ok(JsonResponse(Data { data: body }));
     }
-    if let Some(problem) = admin.node.why_not_working(&report, to) {
+    if let Some(problem) = replica.view.why_not_working(&report, to) {
         return Err(ApiFailure::new(ErrorKind::TransferFailed, problem));
     }
     // Run the transfer in a separate task, so that it continues if the client disconnects.
-    let transfer = tokio::spawn(async move { admin.node.transfer_to(to, "requested by an operator").await });
+    let transfer = tokio::spawn(async move { replica.transfers.transfer_to(to, "requested by an operator").await });
     transfer.await.map_err(|error| ApiFailure::new(ErrorKind::Internal, error.to_string()))??;
     Ok(JsonResponse(Data { data: body }))
 }

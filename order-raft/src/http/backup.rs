@@ -32,7 +32,8 @@ use crate::{
         manifest::describe,
         replacement::{STATE_PATH, StateRequest},
     },
-    http::{LEADER_ERRORS, admin_state::Admin},
+    http::LEADER_ERRORS,
+    replica::Replica,
     snapshot_dir::SnapshotDir,
     state_machine::{self, snapshot::TemporaryCheckpoint, store::StateDb},
 };
@@ -57,9 +58,9 @@ pub(crate) struct Source {
 
 impl Source {
     /// The state of the running replica to which `admin` belongs.
-    pub(super) fn of(admin: &Admin) -> Self {
-        let cluster_id = admin.node.cluster_id().to_owned();
-        Self { state: Arc::clone(&admin.state), cluster_id, replica: admin.node.id() }
+    pub(super) fn of(replica: &Replica) -> Self {
+        let cluster_id = replica.view.cluster_id().to_owned();
+        Self { state: Arc::clone(&replica.state), cluster_id, replica: replica.view.id() }
     }
 }
 
@@ -77,18 +78,18 @@ struct BackupFile(String);
 /// Take a backup
 ///
 /// The backup contains everything that was acknowledged before the request. A follower asks the leader how far that is,
-/// and returns `overloaded` if it does not catch up in time. Use `bazaar backup`, which verifies the backup. It is a tar
-/// archive, described in `common/runtime/src/backup/mod.rs`.
+/// and returns `overloaded` if it does not catch up in time. Use `bazaar backup`, which verifies the backup. It is a
+/// tar archive, described in `common/runtime/src/backup/mod.rs`.
 // This is a `POST`, because any web page can make a browser send a `GET`.
 #[utoipa::path(
     post, path = "/admin/backup", operation_id = "take_backup", tag = "operations",
     responses((status = 200, description = "The backup.", body = inline(BackupFile), content_type = MEDIA_TYPE)),
     extensions(("x-errors" = json!([LEADER_ERRORS, ErrorKind::Overloaded]))),
 )]
-pub(crate) async fn backup(State(admin): State<Arc<Admin>>, requester: Requester) -> Result<Response, ApiFailure> {
+pub(crate) async fn backup(State(replica): State<Arc<Replica>>, requester: Requester) -> Result<Response, ApiFailure> {
     requester.log("send a backup");
-    admin.node.catch_up().await?;
-    respond(Source::of(&admin)).await
+    replica.node.catch_up().await?;
+    respond(Source::of(&replica)).await
 }
 
 /// The route from which a corrupt replica fetches this replica's state. It works without Raft. `source` is `None` if

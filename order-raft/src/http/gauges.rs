@@ -6,7 +6,7 @@ use bazaar_protocol::{ReplicaId, api::Role};
 use bazaar_runtime::telemetry::process::note_disk;
 use parking_lot::Mutex;
 
-use crate::{http::admin_state::Admin, metrics::*, node::Node};
+use crate::{metrics::*, replica::Replica};
 
 const ROLES: [(Role, &str); 4] = [
     (Role::Leader, "leader"),
@@ -16,17 +16,17 @@ const ROLES: [(Role, &str); 4] = [
 ];
 
 /// Updates the gauges; called for each scrape.
-pub(super) fn update(admin: &Admin) {
-    note_disk(&admin.data);
-    update_status(admin);
-    update_members(&admin.node);
-    update_files(admin);
+pub(super) fn update(replica: &Replica) {
+    note_disk(&replica.data);
+    update_status(replica);
+    update_members(replica);
+    update_files(replica);
 }
 
 /// Sets the gauges for this replica's role, log positions and health.
-fn update_status(admin: &Admin) {
-    let status = admin.node.status();
-    let health = admin.node.health();
+fn update_status(replica: &Replica) {
+    let status = replica.node.status();
+    let health = replica.health();
     for (role, name) in ROLES {
         ROLE.gauge_of(&[name]).set(f64::from(u8::from(status.role == role)));
     }
@@ -39,24 +39,25 @@ fn update_status(admin: &Admin) {
     LAST_INDEX.gauge().set(status.last_log_index.unwrap_or(0) as f64);
     COMMITTED_INDEX.gauge().set(health.committed.unwrap_or(0) as f64);
     SNAPSHOT_INDEX.gauge().set(status.snapshot.map_or(0, |id| id.index) as f64);
-    VOTERS.gauge().set(admin.node.voters().len() as f64);
+    VOTERS.gauge().set(replica.view.voters().len() as f64);
     CORRUPT_COPIES.gauge().set(health.corrupt_copies as f64);
-    CORRUPT.gauge().set(f64::from(admin.node.is_corrupt()));
+    CORRUPT.gauge().set(f64::from(replica.condition.is_corrupt()));
     PROBLEMS.gauge().set(health.problems.len() as f64);
-    OPEN_HOLDS.gauge().set(admin.state.open_holds() as f64);
+    OPEN_HOLDS.gauge().set(replica.state.open_holds() as f64);
     ORDERS.gauge().set(health.orders as f64);
     let leads = status.role == Role::Leader;
-    RELEASED_INDEX.gauge().set(if leads { admin.gate.released() as f64 } else { 0.0 });
+    RELEASED_INDEX.gauge().set(if leads { replica.gate.released() as f64 } else { 0.0 });
     let age = status.quorum_ack.map(|at| at.elapsed().as_secs_f64());
     QUORUM_ACK_AGE.gauge().set(age.unwrap_or(f64::NAN));
 }
 
 /// Sets the lag gauges for each other member. They are NaN unless this replica leads and knows the lag.
-fn update_members(node: &Node) {
+fn update_members(replica: &Replica) {
     // Every member for which a gauge has ever been set.
     static SEEN: Mutex<BTreeSet<ReplicaId>> = Mutex::new(BTreeSet::new());
-    let leads = node.status().role == Role::Leader;
-    let others: Vec<_> = node.members().members.into_iter().filter(|member| member.id != node.id()).collect();
+    let leads = replica.node.status().role == Role::Leader;
+    let others: Vec<_> =
+        replica.view.members().members.into_iter().filter(|member| member.id != replica.view.id()).collect();
     let mut seen = SEEN.lock();
     seen.extend(others.iter().map(|member| member.id));
     // Clear the values of removed members.
@@ -74,13 +75,13 @@ fn update_members(node: &Node) {
 }
 
 /// Sets the gauges for log size, state size and snapshot age.
-fn update_files(admin: &Admin) {
+fn update_files(replica: &Replica) {
     // Ignore read errors here; a database that needs the files reports them.
-    if let Ok(bytes) = admin.log.file_bytes() {
+    if let Ok(bytes) = replica.log.file_bytes() {
         LOG_BYTES.gauge().set(bytes as f64);
     }
-    if let Ok(bytes) = admin.state.file_bytes() {
+    if let Ok(bytes) = replica.state.file_bytes() {
         STATE_BYTES.gauge().set(bytes as f64);
     }
-    SNAPSHOT_AGE.gauge().set(admin.state.snapshot_age().map_or(f64::NAN, |age| age.as_secs_f64()));
+    SNAPSHOT_AGE.gauge().set(replica.state.snapshot_age().map_or(f64::NAN, |age| age.as_secs_f64()));
 }

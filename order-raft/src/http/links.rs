@@ -27,7 +27,7 @@ use tokio_util::sync::CancellationToken;
 use utoipa_axum::router::OpenApiRouter;
 
 use super::submit::submit;
-use crate::node::Node;
+use crate::replica::Replica;
 
 /// The maximum number of open frontend and catalog links. Each frontend needs two.
 const LINKS_MAX: usize = 2_048;
@@ -36,42 +36,42 @@ pub(super) const CALLS_IN_FLIGHT_MAX: usize = 1_024;
 
 /// State shared by the link handlers.
 struct Links {
-    node: Arc<Node>,
+    replica: Arc<Replica>,
     /// Limits the number of open call links. Each such link holds one slot.
     slots: Pool,
     closing: CancellationToken,
 }
 
 /// The routes at which frontends and the catalog open their links. Call links are closed when `closing` is cancelled.
-pub(super) fn routes(node: Arc<Node>, tls: &Tls, closing: CancellationToken) -> OpenApiRouter {
+pub(super) fn routes(replica: Arc<Replica>, tls: &Tls, closing: CancellationToken) -> OpenApiRouter {
     let clients = OpenApiRouter::default().route(ClientHello::PATH, get(accept_client));
     let clients = tls.only(|who| matches!(who, Identity::Frontend | Identity::Catalog), clients);
     let catalog = OpenApiRouter::default().route(CatalogHello::PATH, get(accept_catalog));
     let catalog = tls.only(|who| who == Identity::Catalog, catalog);
     let slots = Pool::new(open_files::percent(25).min(LINKS_MAX));
-    clients.merge(catalog).with_state(Arc::new(Links { node, slots, closing }))
+    clients.merge(catalog).with_state(Arc::new(Links { replica, slots, closing }))
 }
 
 /// Accepts the link over which the catalog gets changed stocks and leases, and hands it to the publish task.
 async fn accept_catalog(State(links): State<Arc<Links>>, request: Request) -> Result<Response, ApiFailure> {
-    let node = &links.node;
-    let hello = Hello::<CatalogHello>::of(&request, Identity::Replica(node.id()), node.cluster_id())?;
-    let (response, link) = hello.accept(node.cluster_id());
-    node.catalog().connect(hello.details.incarnation, link)?;
+    let replica = &links.replica;
+    let hello = Hello::<CatalogHello>::of(&request, Identity::Replica(replica.view.id()), replica.view.cluster_id())?;
+    let (response, link) = hello.accept(replica.view.cluster_id());
+    replica.catalog.connect(hello.details.incarnation, link)?;
     Ok(response)
 }
 
 /// Accepts a link over which a frontend or the catalog sends operations and queries, and starts a task that serves it.
 async fn accept_client(State(links): State<Arc<Links>>, request: Request) -> Result<Response, ApiFailure> {
-    let node = Arc::clone(&links.node);
+    let replica = Arc::clone(&links.replica);
     // Record which cluster the caller expects, before the next line can reject the caller for expecting another one.
-    node.claims.note(&request, node.id());
-    let hello = Hello::<ClientHello>::of(&request, Identity::Replica(node.id()), node.cluster_id())?;
+    replica.node.claims.note(&request, replica.view.id());
+    let hello = Hello::<ClientHello>::of(&request, Identity::Replica(replica.view.id()), replica.view.cluster_id())?;
     let Some(slot) = links.slots.try_take_one(&Client::current()) else {
         return Err(ApiFailure::new(ErrorKind::Overloaded, "too many frontends are connected"));
     };
-    let (response, link) = hello.accept(node.cluster_id());
-    let client = LinkedClient { node, who: hello.from, link: link.sender() };
+    let (response, link) = hello.accept(replica.view.cluster_id());
+    let client = LinkedClient { replica, who: hello.from, link: link.sender() };
     tokio::spawn(links.closing.clone().run_until_cancelled_owned(async move {
         client.serve(link, hello.details).await;
         drop(slot);
@@ -81,7 +81,7 @@ async fn accept_client(State(links): State<Arc<Links>>, request: Request) -> Res
 
 /// A frontend or the catalog, at the other end of one link.
 struct LinkedClient {
-    node: Arc<Node>,
+    replica: Arc<Replica>,
     who: Identity,
     link: LinkSender<StatusReport>,
 }
@@ -91,18 +91,18 @@ impl LinkedClient {
     /// checks. If `hello` requests it, it also sends each change of this replica's status.
     async fn serve(&self, mut link: Link<StatusReport, ToReplica>, hello: ClientHello) {
         let mut calls = FuturesUnordered::new();
-        let mut status = self.node.watch_report();
+        let mut status = self.replica.reporter.watch();
         // Treat the current status as a change, so that a subscribed client gets it immediately.
         status.mark_changed();
         // A frontend's public address. It stays `None` until a health check reports one.
         let mut public = None;
-        let own_name = format!("replica {}", self.node.id());
+        let own_name = format!("replica {}", self.replica.view.id());
         let mut comparison = Comparison::default();
         let last_state = loop {
             let received = tokio::select! {
                 biased;
                 Ok(()) = status.changed(), if hello.wants_status => {
-                    self.link.send(&self.node.report(), None);
+                    self.link.send(&self.replica.reporter.report(), None);
                     continue;
                 }
                 Some(()) = calls.next() => continue,
@@ -110,19 +110,19 @@ impl LinkedClient {
             };
             let Some((message, cause)) = received else { break LinkState::Silent };
             if self.who == Identity::Frontend {
-                self.node.heard_frontend();
+                self.replica.frontends.heard();
             }
             match message {
                 ToReplica::CheckHealth { frontend, warnings, fingerprints } => {
                     public = frontend.filter(|_| self.who == Identity::Frontend).or(public);
                     comparison.update(&own_name, &self.name(public), &fingerprints, Instant::now());
-                    self.node.heard_warnings.lock().insert(self.name(public), warnings);
+                    self.replica.heard_warnings.lock().insert(self.name(public), warnings);
                     self.note(public, if self.link.is_unstable() { LinkState::Unstable } else { LinkState::Up });
-                    self.link.offer(&self.node.report());
+                    self.link.offer(&self.replica.reporter.report());
                 }
-                ToReplica::Lead if self.who == Identity::Frontend => self.node.offer_to_lead(),
+                ToReplica::Lead if self.who == Identity::Frontend => self.replica.transfers.offer_to_lead(),
                 ToReplica::Found { term, checks } if self.who == Identity::Frontend => {
-                    self.node.note_found(term, checks)
+                    self.replica.reporter.note_found(term, checks)
                 }
                 ToReplica::Lead | ToReplica::Found { .. } => {}
                 ToReplica::Leave => break LinkState::Stopped,
@@ -130,7 +130,7 @@ impl LinkedClient {
             }
         };
         self.note(public, last_state);
-        self.node.heard_warnings.lock().remove(&self.name(public));
+        self.replica.heard_warnings.lock().remove(&self.name(public));
     }
 
     /// The client's name for operators. It includes the `public` address of a frontend, once that is known.
@@ -141,7 +141,7 @@ impl LinkedClient {
     /// Records the state of this link in the list of frontends, if the client has reported its `public` address.
     fn note(&self, public: Option<SocketAddr>, state: LinkState) {
         if let Some(address) = public {
-            self.node.roster().note(address, state, self.link.round_trip(), Instant::now());
+            self.replica.frontends.roster.note(address, state, self.link.round_trip(), Instant::now());
         }
     }
 
@@ -170,7 +170,7 @@ impl LinkedClient {
             let message = format!("{} may not submit this operation", self.who);
             return Err(ApiError::new(ErrorKind::Forbidden, message).with_outcome(CommitStatus::NotApplied));
         }
-        submit(&self.node, operations).await
+        submit(&self.replica.node, operations).await
     }
 
     /// Executes a frontend's queries, unless together they could return too many items.
@@ -182,6 +182,6 @@ impl LinkedClient {
         if queries.iter().map(Query::items_max).fold(0, usize::saturating_add) > READS_ORDERS_MAX {
             return Err(ApiError::invalid(format!("request at most {READS_ORDERS_MAX} orders at a time")));
         }
-        self.node.read(queries).await
+        self.replica.node.read(queries).await
     }
 }

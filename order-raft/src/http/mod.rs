@@ -8,11 +8,12 @@
 //! - The **admin listener** ([`admin`]) shows Raft's state and the metrics (`gauges.rs`), sends backups (`backup.rs`),
 //!   restores them ([`restore`]), and accepts operator commands, such as membership changes.
 //!
-//! The handlers parse a request, authorise the caller, and leave the decisions to [`crate::node`].
+//! The handlers parse a request, authorise the caller, and leave the decisions to the parts of a
+//! [`crate::replica::Replica`].
 //!
 //! # Example
 //!
-//! A frontend sends a batch of trades over its link. `links.rs` passes it to `service::submit`, which checks its size
+//! A frontend sends a batch of trades over its link. `links.rs` passes it to `submit.rs`, which checks its size
 //! and hands it to the node. On the leader, the call returns one decision for each trade, once the entry is committed,
 //! applied and released. A follower returns the error `not_leader` with the leader's id, and the frontend retries
 //! there.
@@ -27,7 +28,6 @@
 //! Start with [`service::routes`], then read `LinkedClient::serve` in `links.rs`.
 
 pub mod admin;
-pub mod admin_state;
 pub(crate) mod backup;
 mod gauges;
 mod links;

@@ -35,36 +35,44 @@ use utoipa_axum::{router::OpenApiRouter, routes};
 
 use crate::{
     http::{LEADER_ERRORS, submit::submit},
-    node::Node,
+    replica::Replica,
 };
 
-type Shared = State<Arc<Node>>;
+type Shared = State<Arc<Replica>>;
 
 /// Builds the routes of the service listener. The caller cancels `closing` when the listener shuts down, which closes
 /// the frontends' links.
-pub fn routes(node: Arc<Node>, tls: &Tls, closing: CancellationToken) -> Routes {
+pub fn routes(replica: Arc<Replica>, tls: &Tls, closing: CancellationToken) -> Routes {
     let trades = OpenApiRouter::default().routes(routes!(submit_trades));
     let trades = tls.only(|who| who == Identity::Frontend, trades);
     let routes = OpenApiRouter::default().routes(routes!(order_page)).routes(routes!(order));
     let routes = tls.only(|who| matches!(who, Identity::Frontend | Identity::Operator), routes);
-    let routes = routes.merge(trades).with_state(Arc::clone(&node));
-    let routes = routes.merge(super::links::routes(Arc::clone(&node), tls, closing));
+    let routes = routes.merge(trades).with_state(Arc::clone(&replica));
+    let routes = routes.merge(super::links::routes(Arc::clone(&replica), tls, closing));
     let about = "Trades, order reads and health. Only the leader accepts trades and reads. The other replicas return \
                  421 `not_leader` and name the leader. A replica that has not joined a cluster returns 503 \
                  `no_leader` for most requests.";
-    openapi::finish(routes.merge(health_routes(node)).merge(liveness()), "Stock bazaar: order replica, service", about)
+    openapi::finish(
+        routes.merge(health_routes(replica)).merge(liveness()),
+        "Stock bazaar: order replica, service",
+        about,
+    )
 }
 
 /// The `/ping`, `/health` and `/readyz` routes, shared by the service and admin listeners.
-pub fn health_routes(node: Arc<Node>) -> OpenApiRouter {
-    OpenApiRouter::default().route("/ping", get(ping)).routes(routes!(health)).routes(routes!(ready)).with_state(node)
+pub fn health_routes(replica: Arc<Replica>) -> OpenApiRouter {
+    OpenApiRouter::default()
+        .route("/ping", get(ping))
+        .routes(routes!(health))
+        .routes(routes!(ready))
+        .with_state(replica)
 }
 
 /// Rejects requests for another cluster. After a restore, the new cluster reuses the old addresses.
-fn check_cluster(node: &Node, request_headers: &HeaderMap) -> Result<(), ApiError> {
+fn check_cluster(replica: &Replica, request_headers: &HeaderMap) -> Result<(), ApiError> {
     match request_headers.get(headers::CLUSTER_ID) {
-        Some(expected) if expected.as_bytes() != node.cluster_id().as_bytes() => {
-            let own = node.cluster_id();
+        Some(expected) if expected.as_bytes() != replica.view.cluster_id().as_bytes() => {
+            let own = replica.view.cluster_id();
             let expected = String::from_utf8_lossy(expected.as_bytes());
             let message = format!("this replica belongs to cluster {own}, but the request is for cluster {expected}");
             Err(ApiError::new(ErrorKind::WrongCluster, message))
@@ -81,8 +89,9 @@ struct Ping {
 }
 
 /// Handles `GET /ping`: shows that the process is alive, and returns the replica's number and service port.
-async fn ping(State(node): Shared) -> impl IntoResponse {
-    axum::Json(Ping { id: node.id(), port: node.service_port() })
+async fn ping(State(replica): Shared) -> impl IntoResponse {
+    let port = replica.view.config.replica(replica.view.id()).map_or(0, |own| own.service.port());
+    axum::Json(Ping { id: replica.view.id(), port })
 }
 
 /// Role and progress of this replica
@@ -98,8 +107,8 @@ async fn ping(State(node): Shared) -> impl IntoResponse {
         }}),
     )),
 )]
-async fn health(State(node): Shared) -> JsonResponse<Data<Health>> {
-    JsonResponse(Data { data: node.health() })
+async fn health(State(replica): Shared) -> JsonResponse<Data<Health>> {
+    JsonResponse(Data { data: replica.health() })
 }
 
 /// Whether this replica leads and can commit, or keeps up with the leader
@@ -111,15 +120,16 @@ async fn health(State(node): Shared) -> JsonResponse<Data<Health>> {
     )),
     extensions(("x-errors" = json!([ErrorKind::NoLeader, ErrorKind::NoQuorum]))),
 )]
-async fn ready(State(node): Shared, _validated: Query<ReadyQuery>) -> Response {
-    if node.health().ready {
+async fn ready(State(replica): Shared, _validated: Query<ReadyQuery>) -> Response {
+    if replica.health().ready {
         return (StatusCode::OK, "ready\n").into_response();
     }
     // A leader reports why it is not ready. Other replicas report why they do not follow one.
-    let stalled = || node.why_no_commit().map(|why| ApiError::new(ErrorKind::NoQuorum, why));
-    let reason = if node.status().role == Role::Leader { node.admit().err().or_else(stalled) } else { None };
+    let stalled = || replica.view.why_no_commit().map(|why| ApiError::new(ErrorKind::NoQuorum, why));
+    let reason =
+        if replica.node.status().role == Role::Leader { replica.node.admit().err().or_else(stalled) } else { None };
     let reason = reason.map(|error| ApiError { outcome: None, ..error });
-    let why = || node.why_not_following().unwrap_or_else(|| node.why_no_leader());
+    let why = || replica.reporter.why_not_following().unwrap_or_else(|| replica.view.why_no_leader());
     ApiFailure(reason.unwrap_or_else(|| ApiError::new(ErrorKind::NoLeader, why()))).into_response()
 }
 
@@ -167,9 +177,9 @@ struct BatchResultList {
     )),
     extensions(("x-errors" = json!([LEADER_ERRORS, SUBMIT_ERRORS, TRADE_ERRORS, ErrorKind::WrongCluster]))),
 )]
-async fn submit_trades(State(node): Shared, request: Request) -> Response {
+async fn submit_trades(State(replica): Shared, request: Request) -> Response {
     let may_be_retry = may_have_client_key(&request);
-    match serve_trades(&node, request).await {
+    match serve_trades(&replica, request).await {
         Ok(response) => response,
         // If the client chose the key, an earlier request with that key may have succeeded. So the error must not claim
         // that the trade did not happen.
@@ -180,19 +190,19 @@ async fn submit_trades(State(node): Shared, request: Request) -> Response {
 
 /// Reads a request with one trade or a batch, and submits it. An error means that no decision is known. A trade that
 /// the shop rejects is not an error here, but part of the response.
-async fn serve_trades(node: &Arc<Node>, request: Request) -> Result<Response, ApiFailure> {
+async fn serve_trades(replica: &Arc<Replica>, request: Request) -> Result<Response, ApiFailure> {
     let request_headers = request.headers().clone();
-    check_cluster(node, &request_headers).map_err(|error| error.with_outcome(CommitStatus::NotApplied))?;
+    check_cluster(replica, &request_headers).map_err(|error| error.with_outcome(CommitStatus::NotApplied))?;
     let Payload(body) = <Payload<INTERNAL_BODY_BYTES_MAX> as FromRequest<()>>::from_request(request, &()).await?;
     accept_media_type(&request_headers, "application/json")?;
-    submit_json(node, &request_headers, &body).await
+    submit_json(replica, &request_headers, &body).await
 }
 
 /// Checks a trade that requires a stock version. `named` is the cluster that the client sent with the version. After a
 /// restore, a version from the old cluster can refer to a different price, so the trade is rejected unless the version
 /// is known to be from this cluster.
-fn check_versions(node: &Node, named: Option<&str>) -> Result<(), ApiError> {
-    let own = node.cluster_id();
+fn check_versions(replica: &Replica, named: Option<&str>) -> Result<(), ApiError> {
+    let own = replica.view.cluster_id();
     if is_own(named, Some(own)) {
         return Ok(());
     }
@@ -201,16 +211,17 @@ fn check_versions(node: &Node, named: Option<&str>) -> Result<(), ApiError> {
 }
 
 /// Parses `body` as one trade or a batch, submits it, and builds the response. Frontends use their links instead.
-async fn submit_json(node: &Arc<Node>, request_headers: &HeaderMap, body: &[u8]) -> Result<Response, ApiFailure> {
+async fn submit_json(replica: &Arc<Replica>, request_headers: &HeaderMap, body: &[u8]) -> Result<Response, ApiFailure> {
     // A batch needs no key in the header, but an invalid one is still an error.
     let key = idempotency_key(request_headers)?;
     if is_batch(body)? {
         reject_if_match(request_headers)?;
         let TradeBatchBody { orders } = parse_object(body)?;
         if orders.iter().any(|trade| trade.stock_version.is_some()) {
-            check_versions(node, named_cluster(request_headers)?.as_deref())?;
+            check_versions(replica, named_cluster(request_headers)?.as_deref())?;
         }
-        let submitted = submit(node, orders.into_iter().map(|body| Operation::Trade(body.into())).collect()).await?;
+        let submitted =
+            submit(&replica.node, orders.into_iter().map(|body| Operation::Trade(body.into())).collect()).await?;
         let batch_results: Vec<BatchResult> =
             submitted.decisions.iter().map(|decision| trade_result(decision).into()).collect();
         return Ok(JsonResponse(Data { data: batch_results }).into_response());
@@ -218,11 +229,11 @@ async fn submit_json(node: &Arc<Node>, request_headers: &HeaderMap, body: &[u8])
     let trade: TradeBody = parse_object(body)?;
     let version = required_version(request_headers)?;
     if let Some(version) = &version {
-        check_versions(node, version.cluster.as_deref())?;
+        check_versions(replica, version.cluster.as_deref())?;
     }
     let version = version.map(|version| version.number);
     let key = key.ok_or_else(|| ApiFailure::invalid("send an Idempotency-Key header with the trade"))?;
-    let submitted = submit(node, vec![trade.with_key(key.clone(), version).into()]).await?;
+    let submitted = submit(&replica.node, vec![trade.with_key(key.clone(), version).into()]).await?;
     let decision = submitted.decisions.first().expect("there is one decision for each trade");
     let mut response = match trade_result(decision) {
         Ok(receipt) => JsonResponse(Data { data: receipt }).into_response(),
@@ -258,16 +269,16 @@ fn is_batch(body: &[u8]) -> Result<bool, ApiFailure> {
     extensions(("x-errors" = json!([LEADER_ERRORS, ErrorKind::OrderNotFound, ErrorKind::WrongCluster]))),
 )]
 async fn order(
-    State(node): Shared,
+    State(replica): Shared,
     Path(number): Path<String>,
     request_headers: HeaderMap,
 ) -> Result<JsonResponse<Data<OrderView>>, ApiFailure> {
-    check_cluster(&node, &request_headers)?;
+    check_cluster(&replica, &request_headers)?;
     // Reject a leading plus sign, as in '+7', which `parse` alone would accept.
     let Some(number) = number.parse().ok().filter(|_| !number.starts_with('+')) else {
         return Err(ApiFailure::invalid("an order number must be a whole number"));
     };
-    match node.query(OrderByNumber(number)).await? {
+    match replica.node.query(OrderByNumber(number)).await? {
         Some(order) => Ok(JsonResponse(Data { data: OrderView::from(&order) })),
         None => Err(ApiFailure::new(ErrorKind::OrderNotFound, "order not found")),
     }
@@ -298,16 +309,16 @@ struct PageQuery {
     extensions(("x-errors" = json!([LEADER_ERRORS, ErrorKind::WrongCluster]))),
 )]
 async fn order_page(
-    State(node): Shared,
+    State(replica): Shared,
     Query(query): Query<PageQuery>,
     request_headers: HeaderMap,
 ) -> Result<JsonResponse<OrderPage>, ApiFailure> {
-    check_cluster(&node, &request_headers)?;
+    check_cluster(&replica, &request_headers)?;
     let limit = query.limit.unwrap_or(PAGE_ORDERS_DEFAULT);
     if !(1..=PAGE_ORDERS_MAX).contains(&limit) {
         return Err(ApiFailure::invalid(format!("limit must be 1 to {PAGE_ORDERS_MAX}")));
     }
-    let page = node.query(OrdersAfter { after: query.after, limit }).await?;
+    let page = replica.node.query(OrdersAfter { after: query.after, limit }).await?;
     let next_after = if page.more { page.items.last().map(|order| order.number) } else { None };
     Ok(JsonResponse(OrderPage {
         data: page.items.iter().map(OrderView::from).collect(),

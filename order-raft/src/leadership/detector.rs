@@ -19,12 +19,12 @@ use tokio::time::sleep_until;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
+    adapters::OrderRaft,
     network::{Liveness, Peers, messages::LostLeader},
     raft::{
         events::Events,
         types::{LogId, RaftId, RaftMetrics, Vote},
     },
-    state_machine::adapter::OrderRaft,
 };
 
 /// The maximum interval between leader checks.

@@ -6,13 +6,13 @@
 //!
 //! # The parts
 //!
+//! - [`view`] says who leads and who responds, and the other parts decide from that.
 //! - [`detector`] runs on followers. It starts an election as soon as a majority has lost the leader.
 //! - [`frontends`] tells a leader to transfer leadership if frontends reach only another replica.
 //! - [`preference`] tells a leader to transfer leadership to a replica that the configuration prefers, or that is much
 //!   closer to a quorum.
 //! - [`followers`] tracks which followers lag or are silent, and [`roster`] lists the frontends for operators.
-//!
-//! The transfer itself is carried out in [`crate::node`].
+//! - [`transfer`] carries out a transfer. `heartbeats.rs` silences a leader that cannot commit.
 //!
 //! # Example
 //!
@@ -33,5 +33,8 @@
 pub mod detector;
 pub mod followers;
 pub mod frontends;
+pub(crate) mod heartbeats;
 pub mod preference;
 pub mod roster;
+pub mod transfer;
+pub mod view;

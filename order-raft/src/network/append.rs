@@ -47,16 +47,16 @@ type Response = AppendResult<TypeConfig>;
 pub type AppendItem = Result<Response, RPCError<TypeConfig>>;
 
 /// A follower, and the link over which this leader sends it entries or heartbeats.
-pub(super) struct Follower {
-    pub(super) peers: Arc<Peers>,
-    pub(super) peer: Arc<Peer>,
-    pub(super) link: LinkSender<ToPeer>,
+pub(crate) struct Follower {
+    pub(crate) peers: Arc<Peers>,
+    pub(crate) peer: Arc<Peer>,
+    pub(crate) link: LinkSender<ToPeer>,
 }
 
 impl Follower {
     /// Sends an append or a heartbeat immediately. The returned future waits for the reply, and records it in the
     /// peer's state.
-    pub(super) fn append(&self, request: Request) -> impl Future<Output = Result<Response, PeerError>> + use<> {
+    pub(crate) fn append(&self, request: Request) -> impl Future<Output = Result<Response, PeerError>> + use<> {
         let peers = Arc::clone(&self.peers);
         let peer = Arc::clone(&self.peer);
         let term = request.vote.leader_id.term;
@@ -83,7 +83,7 @@ impl Follower {
 /// Replicates log entries to one follower: sends the append `first` and then each append of `rest`, and returns a
 /// stream with their results in order. That stream ends after the first append that is not accepted. Raft then calls
 /// this function again for the remaining entries.
-pub(super) fn replicate(
+pub(crate) fn replicate(
     follower: Follower,
     first: Request,
     rest: impl Stream<Item = Request> + Send,
@@ -105,7 +105,7 @@ pub(super) fn replicate(
 }
 
 /// Sends a heartbeat, and returns the follower's reply to it. Resends the heartbeat while that reply is pending.
-pub(super) async fn heartbeat(follower: Follower, request: Request) -> AppendItem {
+pub(crate) async fn heartbeat(follower: Follower, request: Request) -> AppendItem {
     let matched = request.prev_log_id;
     let response = tokio::select! {
         biased;
@@ -144,8 +144,9 @@ async fn repeat_heartbeat(follower: &Follower, request: Request) -> Infallible {
     future::pending().await
 }
 
-/// Lets a follower learn the commit index in larger steps. No trade waits for a follower to apply an entry, and applying
-/// many entries together is much less work. Each heartbeat still carries the index, so the follower is never far behind.
+/// Lets a follower learn the commit index in larger steps. No trade waits for a follower to apply an entry, and
+/// applying many entries together is much less work. Each heartbeat still carries the index, so the follower is never
+/// far behind.
 ///
 /// This drops the empty appends with which Raft reports each commit, and removes the index from most others. Raft needs
 /// no reply to a dropped append, because a reply acknowledges all earlier ones.

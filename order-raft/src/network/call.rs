@@ -9,7 +9,7 @@ use crate::raft::types::TypeConfig;
 
 /// Why a call to a peer failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(super) enum PeerError {
+pub(crate) enum PeerError {
     /// There is no link. The call was not sent.
     #[error("{0}")]
     Unreachable(String),
@@ -33,7 +33,7 @@ impl From<PeerError> for RPCError<TypeConfig> {
 
 /// Calls another replica over `link`. `make` builds the message from its reply address, and the message is sent
 /// immediately. The returned future waits for the reply, or until the link closes.
-pub(super) fn call<T: DeserializeOwned, F: FnOnce(PeerReply<T>) -> ToPeer>(
+pub(crate) fn call<T: DeserializeOwned, F: FnOnce(PeerReply<T>) -> ToPeer>(
     link: &LinkSender<ToPeer>,
     make: F,
 ) -> impl Future<Output = Result<T, PeerError>> + use<T, F> {

@@ -26,10 +26,10 @@
 //!
 //! # The parts
 //!
-//! [`PeerNetwork`] is the dialing side, and implements openraft's network interface with [`append`] and
-//! `snapshot_send`. [`serve_peers`] is the accepting side. It passes the calls to Raft through [`RaftPeer`], and
-//! collects snapshots with [`snapshot_receive`]. Both sides record what they learn in [`Peers`], which the rest of the
-//! replica reads.
+//! [`Dialers`] is the dialing side. [`crate::adapters::network`] implements openraft's network interface over its
+//! links, with [`append`] and `snapshot_send`. [`serve_peers`] is the accepting side. It passes the calls to Raft
+//! through [`RaftPeer`], and collects snapshots with [`snapshot_receive`]. Both sides record what they learn in
+//! [`Peers`], which the rest of the replica reads.
 //!
 //! # Invariants
 //!
@@ -55,8 +55,8 @@
 //! `server`. `docs/internals/openraft.md` explains what we add to openraft, and why that is safe.
 
 pub mod append;
-mod call;
-mod client;
+pub(crate) mod call;
+mod dial;
 mod formats;
 pub mod messages;
 mod peers;
@@ -64,13 +64,14 @@ mod promises;
 mod raft_peer;
 mod server;
 pub mod snapshot_receive;
-mod snapshot_send;
+pub(crate) mod snapshot_send;
 #[cfg(test)]
 mod tests;
 mod votes;
 
+pub(crate) use self::peers::Peer;
 pub use self::{
-    client::{PeerClient, PeerLinks, PeerNetwork},
+    dial::{Dialers, PeerLinks},
     peers::{Liveness, Peers},
     promises::Promises,
     raft_peer::RaftPeer,

@@ -13,6 +13,7 @@ use tokio::sync::{Notify, watch};
 
 use super::{
     Promises,
+    call::PeerError,
     messages::{LinkKind, LostLeader, PeerStatus, ToPeer},
 };
 use crate::raft::{ports::ConfiguredPorts, problems::Problems, types::RaftId};
@@ -32,7 +33,7 @@ const SYNCS_PER_TIMEOUT: u32 = 6;
 #[derive(Debug)]
 pub struct Peers {
     pub(crate) own: RaftId,
-    pub(super) cluster: String,
+    pub(crate) cluster: String,
     pub(crate) ports: ConfiguredPorts,
     /// One entry per Raft id that was ever a member. It stays small: replicas are rarely replaced.
     peers: Mutex<BTreeMap<RaftId, Arc<Peer>>>,
@@ -44,7 +45,7 @@ pub struct Peers {
     /// role changes.
     pub(crate) changed: Notify,
     /// For each peer that rejects this replica's snapshots, the reason for the last rejection.
-    pub(super) refusals: Problems<RaftId>,
+    pub(crate) refusals: Problems<RaftId>,
     pub(crate) clock: Clock,
     pub(crate) promises: Mutex<Promises>,
     /// The term in which this leader grants shortened leases, and their duration. In any other term, appends request
@@ -164,7 +165,7 @@ impl Peers {
 
     /// Records that an election is making progress, and wakes the failure detector. The detector then holds back Raft's
     /// election timer, so that no new election interrupts this one.
-    pub(super) fn note_voting(&self) {
+    pub(crate) fn note_voting(&self) {
         *self.progress_at.lock() = Some(Instant::now());
         self.changed.notify_waiters();
     }
@@ -229,7 +230,7 @@ pub(crate) struct PeerState {
     /// The number of in-flight snapshots to the follower.
     pub(super) snapshots: usize,
     /// When the follower last installed a snapshot from this replica.
-    pub(super) installed_at: Option<Instant>,
+    pub(crate) installed_at: Option<Instant>,
 }
 
 impl PeerState {
@@ -273,6 +274,17 @@ impl PeerState {
 impl Peer {
     pub(crate) fn state(&self) -> MutexGuard<'_, PeerState> {
         self.state.lock()
+    }
+
+    /// Returns the link of this kind if it is open. Otherwise waits for the next dial attempt and returns that result.
+    pub(crate) async fn wait_for_link(&self, kind: LinkKind) -> Result<LinkSender<ToPeer>, PeerError> {
+        let mut dialed = self.dialed(kind).subscribe();
+        if let Some(link) = self.link(kind) {
+            return Ok(link);
+        }
+        dialed.changed().await.expect("the peer holds the sender");
+        let result = dialed.borrow().clone().expect("a dial has ended");
+        result.map_err(|failure| PeerError::Unreachable(failure.text))
     }
 
     /// The channel holding the last dial result for the link of this `kind`.

@@ -62,7 +62,7 @@ const STATUS_EVERY: Duration = Duration::from_millis(200);
 /// What [`serve_peers`] needs from the rest of the replica.
 pub struct PeerServerConfig<P> {
     /// The Raft of this replica, which executes the calls.
-    pub peer: P,
+    pub raft: P,
     pub peers: Arc<Peers>,
     pub condition: Arc<Condition>,
     /// Called when another replica offers to lead.
@@ -77,7 +77,7 @@ pub struct PeerServerConfig<P> {
 /// The state that all accepted links share.
 struct Server<P> {
     /// The Raft of this replica, which executes the calls.
-    peer: P,
+    raft: P,
     peers: Arc<Peers>,
     condition: Arc<Condition>,
     on_offer: Box<dyn Fn(RaftId) + Send + Sync>,
@@ -96,12 +96,12 @@ struct Server<P> {
 /// Accepts links from the other replicas on `listener`, and executes their calls, until `shutdown`. First deletes any
 /// incomplete snapshots left by an earlier process.
 pub async fn serve_peers<P: RaftPeer>(listener: Listener, config: PeerServerConfig<P>, shutdown: CancellationToken) {
-    let PeerServerConfig { peer, peers, condition, on_offer, on_forgotten, incoming, on_event } = config;
+    let PeerServerConfig { raft, peers, condition, on_offer, on_forgotten, incoming, on_event } = config;
     let incoming = IncomingRoot::new(incoming);
     clear(incoming.clone()).await;
     let links = TaskTracker::new();
     let server = Server {
-        peer,
+        raft,
         peers,
         condition,
         on_offer,
@@ -236,7 +236,7 @@ impl<P: RaftPeer> Server<P> {
                 reply(link, caller, self.vote(request, Ballot::PreVote).await.map(Plain))
             }
             ToPeer::TransferLeader(request, caller) => {
-                reply(link, caller, self.peer.transfer_leader(request).await.map(Plain))
+                reply(link, caller, self.raft.transfer_leader(request).await.map(Plain))
             }
             ToPeer::OfferToLead => (self.on_offer)(from),
             ToPeer::Forgotten(entry) => self.forgotten(entry, from),
@@ -251,12 +251,12 @@ impl<P: RaftPeer> Server<P> {
     async fn vote(&self, request: VoteRequest<TypeConfig>, ballot: Ballot) -> Result<VoteResponse<TypeConfig>> {
         let asked = request.clone();
         let response = if ballot == Ballot::PreVote {
-            self.peer.pre_vote(asked).await?
+            self.raft.pre_vote(asked).await?
         } else {
             // `note_voting` holds back this replica's election timer. It is called before and after Raft syncs the vote
             // to disk, because on a slow disk the timer could otherwise start a competing election during the sync.
             self.peers.note_voting();
-            self.peer.vote(asked).await.inspect(|_| self.peers.note_voting())?
+            self.raft.vote(asked).await.inspect(|_| self.peers.note_voting())?
         };
         let event = self.recent_replies.lock().note(&request, &response, ballot, Instant::now());
         if let Some(event) = event {
@@ -277,21 +277,26 @@ impl<P: RaftPeer> Server<P> {
         let Peers { promises, clock, .. } = &*self.peers;
         let term = request.vote.leader_id.term;
         // Record the message before Raft stores it, or a slow disk here would look like a silent leader.
-        let now = Some(Instant::now());
-        self.peers.get(from).state().heard_at = now;
-        *self.peers.progress_at.lock() = now;
+        self.note_leader_alive(from, request.leader_commit);
         promises.lock().give(term, lease, clock.now());
-        if let Some(committed) = request.leader_commit {
-            self.condition.record_leader_commit(committed.index);
-        }
         if !has_room_for(&request.entries, *self.condition.room.lock()) {
             return Err(anyhow!("its disk is full"));
         }
-        let response = self.peer.append(request).await?;
+        let response = self.raft.append(request).await?;
         // Raft has now seen `term`, and rejects earlier leaders. Before the append, those leaders could still have
         // obtained new promises, so the remaining time must be read afterwards.
         let earlier_leases = promises.lock().remaining_before(term, clock.now());
         Ok(Appended { response, earlier_leases })
+    }
+
+    /// Records that a message has arrived from `leader`, with this commit index.
+    fn note_leader_alive(&self, leader: RaftId, committed: Option<LogId>) {
+        let now = Some(Instant::now());
+        self.peers.get(leader).state().heard_at = now;
+        *self.peers.progress_at.lock() = now;
+        if let Some(committed) = committed {
+            self.condition.record_leader_commit(committed.index);
+        }
     }
 
     /// Stops this replica for a repair, because it lost an entry that it had acknowledged (ADR 0014). The leader may
@@ -364,7 +369,7 @@ impl<P: RaftPeer> Server<P> {
         // Raft ignores a snapshot from a deposed leader, and one that is not ahead of what this replica has committed.
         // Note the last applied entry now, so that the check below records no event for such a snapshot.
         let applied = self.condition.state.summary().position.last_applied;
-        let response = received.install(self.peer.clone()).await?;
+        let response = received.install(self.raft.clone()).await?;
         // The transfer succeeded, so forget why earlier snapshots from this leader were rejected.
         self.refusals.end(&from);
         if response.vote.leader_id.term == term && applied < covers {

@@ -13,6 +13,7 @@ use openraft::raft::SnapshotResponse;
 use super::{
     call::{PeerError, call},
     messages::{SnapshotOffer, ToPeer},
+    peers::Peer,
 };
 use crate::{
     raft::{
@@ -26,6 +27,26 @@ use crate::{
 pub(super) const SNAPSHOT_CHUNK_BYTES_MAX: usize = 1024 * 1024;
 pub(super) const CHUNK_BYTES: usize = 64 * 1024;
 pub(super) const CHUNKS_IN_FLIGHT_MAX: usize = 64;
+
+/// While this guard exists, the peer counts as receiving a snapshot, so the leader keeps the log entries that it needs
+/// next.
+pub(crate) struct SendingSnapshot<'a> {
+    peer: &'a Peer,
+}
+
+impl<'a> SendingSnapshot<'a> {
+    /// Marks `peer` as receiving a snapshot, until the returned guard is dropped.
+    pub(crate) fn to(peer: &'a Peer) -> Self {
+        peer.state().snapshots += 1;
+        Self { peer }
+    }
+}
+
+impl Drop for SendingSnapshot<'_> {
+    fn drop(&mut self) {
+        self.peer.state().snapshots -= 1;
+    }
+}
 
 /// A guard that closes the link when it is dropped, unless the transfer has succeeded. The receiver then deletes the
 /// incomplete snapshot.
@@ -42,7 +63,7 @@ impl Drop for Transfer<'_> {
 }
 
 /// Sends a snapshot, and waits until the peer has installed it. There is no timeout.
-pub(super) async fn send(
+pub(crate) async fn send(
     link: &LinkSender<ToPeer>,
     vote: Vote,
     meta: SnapshotMeta,

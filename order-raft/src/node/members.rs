@@ -5,34 +5,34 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use bazaar_protocol::{
     ApiError, ErrorKind, ReplicaId,
-    api::{MemberChange, MemberView, Members, ReplicaProblem},
+    api::{MemberChange, Members},
     internal::{JoinReply, JoinRequest, RejoinReply, RejoinRequest},
     status::events::EventDetails,
 };
-use bazaar_runtime::{CallError, connection::connect};
+use bazaar_runtime::{CallError, Caller, connection::connect};
 use futures::future::join_all;
 use openraft::{
     ChangeMembers,
     errors::{ChangeMembershipError, ClientWriteError, RaftError},
 };
 
-use super::{Node, transfer::lag_entries};
+use super::Node;
 use crate::{
-    membership::{is_quorum, joining},
+    leadership::{
+        transfer::Transfers,
+        view::{ClusterView, PROMOTE_LAG_ENTRIES_MAX, lag_entries},
+    },
     raft::{
-        problems::Problems,
+        events::Events,
         types::{Member, RaftId, RaftMetrics, TypeConfig},
     },
-    state_machine::condition::STALL_MAX,
 };
 
-/// A learner that lags by more entries than this is not promoted, because commits might have to wait for it.
-pub(super) const PROMOTE_LAG_ENTRIES_MAX: u64 = 1_000;
 const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// A voter that takes longer to acknowledge a heartbeat counts as down.
 const VOTER_RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -43,110 +43,18 @@ const CHANGE_IN_PROGRESS: &str = "another membership change is in progress; try 
 
 type Change = ChangeMembers<RaftId, Member>;
 
-impl Node {
-    /// This replica's view of the membership.
-    pub fn members(&self) -> Members {
-        let report = self.raft_metrics();
-        let membership = report.membership_config.membership();
-        let voters: BTreeSet<RaftId> = membership.voter_ids().collect();
-        let members = membership.nodes().map(|(id, stored)| (id, self.peers.ports.apply(*id, stored)));
-        let members = members.map(|(id, member)| MemberView {
-            id: id.replica,
-            incarnation: id.incarnation,
-            voter: voters.contains(id),
-            service: member.service.clone(),
-            peers: member.peers.clone(),
-            admin: member.admin.clone(),
-            lag: lag_entries(&report, *id),
-            lag_ms: self.lag_ms(&report, *id),
-            problem: self.problem(&report, *id),
-        });
-        Members { leader: self.present_leader(&self.status()), members: members.collect() }
-    }
+/// Changes the membership while this replica leads.
+pub struct MemberChanges {
+    pub(crate) node: Arc<Node>,
+    pub(crate) view: Arc<ClusterView>,
+    pub(crate) transfers: Arc<Transfers>,
+    pub(crate) events: Arc<Events>,
+    pub(crate) caller: Caller,
+    /// Held during a step.
+    pub(crate) changing: tokio::sync::Mutex<()>,
+}
 
-    /// A member's listener addresses; `None` for a non-member.
-    pub(super) fn addresses<'a>(&'a self, report: &'a RaftMetrics, member: RaftId) -> Option<&'a Member> {
-        Some(self.peers.ports.apply(member, report.membership_config.membership().get_node(&member)?))
-    }
-
-    /// Whether this leader has reported `member` as lost, and has not seen it respond since. False on other replicas.
-    fn is_silent(&self, member: RaftId) -> bool {
-        self.followers.lock().is_silent(member)
-    }
-
-    /// How far `member` lags behind this leader in time: the age, in milliseconds, of the first log entry that it is
-    /// missing. Returns 0 if it is caught up, and `None` if the lag is unknown.
-    fn lag_ms(&self, report: &RaftMetrics, member: RaftId) -> Option<u64> {
-        let last = report.last_log_index.unwrap_or(0);
-        // `matched` is the index of the last entry that the member has.
-        let matched = last - lag_entries(report, member)?.min(last);
-        let followers = self.followers.lock();
-        followers.lag_ms(matched, last, Instant::now())
-    }
-
-    /// Why a member is unresponsive or lagging, if this replica leads and knows the reason.
-    fn problem(&self, report: &RaftMetrics, member: RaftId) -> Option<String> {
-        // The silence is checked only periodically, so the member may have responded since.
-        if self.is_silent(member) && !self.responded_recently(report, member) {
-            return Some(self.why_silent(report, member));
-        }
-        let is_behind = lag_entries(report, member).is_none_or(|lag| lag > PROMOTE_LAG_ENTRIES_MAX);
-        if report.state.is_leader() && is_behind { self.peers.refusal(member) } else { None }
-    }
-
-    /// Describes the problem if a member has been missing a log entry for longer than [`STALL_MAX`], or does not
-    /// respond to heartbeats. Only the leader knows this, so other replicas return `None`. The text names both ends,
-    /// because the leader cannot tell which one is at fault.
-    pub(super) fn why_stalled(&self, report: &RaftMetrics, member: RaftId) -> Option<ReplicaProblem> {
-        let own = self.id();
-        let id = member.replica;
-        let matched = report.replication.as_ref()?.get(&member)?.map(|id| id.index);
-        let followers = self.followers.lock();
-        if followers.lag_duration(matched, Instant::now()) > STALL_MAX {
-            let problem = format!("replica {id} has not stored the entries from replica {own}");
-            Some(ReplicaProblem { id, problem, cause: self.peers.refusal(member) })
-        } else if followers.is_silent(member) && !self.responded_recently(report, member) {
-            Some(ReplicaProblem::new(id, format!("replica {own} is not getting timely responses from replica {id}")))
-        } else {
-            None
-        }
-    }
-
-    /// Why the leader cannot count on a member; `None` if the member *works*, which means that it responds, stores the
-    /// entries that it is sent, and has space for more. The leader checks this before it removes a voter or chooses a
-    /// successor.
-    pub(crate) fn why_not_working(&self, report: &RaftMetrics, member: RaftId) -> Option<String> {
-        let is_own = member == self.raft_id;
-        if !is_own && !self.responded_recently(report, member) {
-            return Some(self.why_silent(report, member));
-        }
-        let is_full = if is_own {
-            self.condition.is_full()
-        } else {
-            self.peers.get(member).status().is_some_and(|status| status.is_full())
-        };
-        if is_full {
-            return Some(format!("replica {}'s disk is full", member.replica));
-        }
-        self.why_stalled(report, member).map(|problem| problem.to_string())
-    }
-
-    /// Why a new entry of this leader would not be committed now; `None` if it would. A quorum that acknowledges
-    /// heartbeats is not enough, because the quorum must also store entries.
-    pub(crate) fn why_no_commit(&self) -> Option<String> {
-        let report = self.raft_metrics();
-        let mut working = BTreeSet::new();
-        let mut reasons = Vec::new();
-        for voter in report.membership_config.voter_ids() {
-            match self.why_stalled(&report, voter) {
-                Some(reason) => reasons.push(reason.to_string()),
-                None => working.extend([voter]),
-            }
-        }
-        let commits = is_quorum(&report.membership_config, &working);
-        if commits { None } else { Some(format!("no quorum stores new trades: {}", reasons.join(", "))) }
-    }
-
+impl MemberChanges {
     /// Handles a request from a corrupt voter that wants to rejoin with empty files (see `startup/repair.rs`). The
     /// leader first only confirms that it could readmit the replica. Once the new incarnation runs, the leader gives it
     /// its predecessor's vote.
@@ -156,12 +64,12 @@ impl Node {
     pub(crate) async fn readmit(self: &Arc<Self>, request: RejoinRequest) -> Result<RejoinReply, ApiError> {
         // The sender gives up its files after this reply. So confirm leadership with a quorum, to which a corrupt
         // replica cannot contribute. Such a leader has every committed entry (Raft paper, section 5.4.3).
-        self.read_index().await?;
+        self.node.read_index().await?;
         let id = request.replica();
-        let report = self.raft_metrics();
+        let report = self.view.raft_metrics();
         // A repair changes neither the members nor their addresses. That remains the operator's decision.
         let voter = report.membership_config.voter_ids().find(|voter| voter.replica == id);
-        let Some(member) = voter.and_then(|voter| self.addresses(&report, voter)) else {
+        let Some(member) = voter.and_then(|voter| self.view.addresses(&report, voter)) else {
             return Err(conflict(format!(
                 "replica {id} is not a voter; start it with an empty data directory and add it; see: bazaar members add --help"
             )));
@@ -173,29 +81,7 @@ impl Node {
             self.change_members(MemberChange::Add { id, service, peers, admin }).await?;
             self.change_members(MemberChange::Promote { id }).await?;
         }
-        Ok(RejoinReply { cluster_id: self.cluster_id.clone() })
-    }
-
-    /// The last step of a repair: keeps asking the leader to make this replica a voter in place of its earlier
-    /// incarnation. Returns when this replica has applied that change.
-    pub(super) async fn rejoin(&self) {
-        let obstacles = Problems::default();
-        let mut has_asked = false;
-        // Check the applied membership, not the newest in the log, because a new leader can roll back an uncommitted
-        // one.
-        while !self.state.summary().position.membership.voter_ids().any(|voter| voter == self.raft_id) {
-            let asked = joining::ask_leader(&self.caller, &self.config, RejoinRequest::Replace(self.id())).await;
-            // Log the failure only if the reason changed.
-            let new_obstacle = asked.err().filter(|obstacle| obstacles.note((), &obstacle.to_string()));
-            if let Some(obstacle) = new_obstacle {
-                tracing::info!("{obstacle}");
-            }
-            has_asked = true;
-            tokio::time::sleep(joining::ASK_EVERY).await;
-        }
-        if has_asked {
-            tracing::info!("the repair is complete; this replica is a voter again");
-        }
+        Ok(RejoinReply { cluster_id: self.view.cluster_id().to_owned() })
     }
 
     /// Runs one step and returns once it is committed. The step continues if the caller gives up.
@@ -205,10 +91,10 @@ impl Node {
     /// `membership_busy`: retry when the other change is done or the replica has caught up. `membership_conflict`: the
     /// step conflicts with the current membership.
     pub async fn change_members(self: &Arc<Self>, change: MemberChange) -> Result<Members, ApiError> {
-        let node = Arc::clone(self);
+        let changes = Arc::clone(self);
         // The step runs in its own task, so that a timeout cannot cancel it. A step that is dropped between its two log
         // entries would leave a joint membership behind.
-        let step = tokio::spawn(async move { node.step(change).await });
+        let step = tokio::spawn(async move { changes.step(change).await });
         match tokio::time::timeout(STEP_TIMEOUT, step).await {
             // The step finished in time. Propagate its error, or report a task panic as an internal error.
             Ok(done) => done.unwrap_or_else(|error| Err(ApiError::new(ErrorKind::Internal, error.to_string())))?,
@@ -220,25 +106,25 @@ impl Node {
                 return Err(ApiError::new(ErrorKind::NoQuorum, text));
             }
         }
-        Ok(self.members())
+        Ok(self.view.members())
     }
 
     /// Performs one membership change on the leader. Fails if this replica does not accept requests, or if another
     /// change is in progress. `CheckStop` changes nothing: it only checks that a majority works without a replica.
     async fn step(&self, change: MemberChange) -> Result<(), ApiError> {
         // The field `outcome` says whether a trade happened, so it is removed from this error.
-        self.admit().map_err(|error| ApiError { outcome: None, ..error })?;
+        self.node.admit().map_err(|error| ApiError { outcome: None, ..error })?;
         // A step checks the membership and then changes it. A concurrent step would invalidate the checks.
-        let _one_at_a_time = self.changing_members.try_lock().map_err(|_| busy(CHANGE_IN_PROGRESS))?;
+        let _one_at_a_time = self.changing.try_lock().map_err(|_| busy(CHANGE_IN_PROGRESS))?;
         // An earlier leader failed in the middle of a change. `finish_joint_membership` completes that first.
-        if is_joint(&self.raft_metrics()) {
+        if is_joint(&self.view.raft_metrics()) {
             return Err(busy(CHANGE_IN_PROGRESS));
         }
         match change {
             MemberChange::Add { id, service, peers, admin } => self.add(id, Member { peers, service, admin }).await,
             MemberChange::Promote { id } => self.promote(id).await,
             MemberChange::CheckStop { id } => {
-                let voters = self.membership().voter_ids().collect();
+                let voters = self.view.membership().voter_ids().collect();
                 self.check_majority(&voters, Some(id)).await
             }
             MemberChange::Remove { id } => self.remove(id).await,
@@ -250,7 +136,7 @@ impl Node {
     async fn add(&self, replica: ReplicaId, member: Member) -> Result<(), ApiError> {
         self.check_reachable(replica, &member.peers).await?;
         let id = self.invite(replica, &member).await?;
-        let report = self.raft_metrics();
+        let report = self.view.raft_metrics();
         let membership = report.membership_config.membership();
         // Remove learners with an earlier incarnation of this replica, so that they are not promoted by mistake.
         let outdated = membership.non_write_voter_ids().filter(|known| known.replica == replica && *known != id);
@@ -263,7 +149,12 @@ impl Node {
         // A learner does not count towards a quorum, so commits do not wait while it catches up (Raft dissertation,
         // section 4.2.1).
         let waits_for_catch_up = false;
-        self.raft.add_learner(id, member, waits_for_catch_up).await.map(drop).map_err(|error| self.change_error(error))
+        self.view
+            .raft
+            .add_learner(id, member, waits_for_catch_up)
+            .await
+            .map(drop)
+            .map_err(|error| self.change_error(error))
     }
 
     /// Checks that this leader can connect to a new member's `peers` address. Otherwise the member would never get the
@@ -272,7 +163,7 @@ impl Node {
         let Err(why) = connect(peers).await else { return Ok(()) };
         Err(conflict(format!(
             "cannot add replica {replica}: the leader (replica {}) cannot connect to its peers address {peers}: {why}",
-            self.id()
+            self.view.id()
         )))
     }
 
@@ -280,7 +171,7 @@ impl Node {
     /// includes the incarnation from its reply. Fails if it refuses, or if another replica responds at that address.
     async fn invite(&self, replica: ReplicaId, member: &Member) -> Result<RaftId, ApiError> {
         let url = self.caller.url(&member.admin, "/admin/join");
-        let request = JoinRequest { cluster_id: self.cluster_id.clone() };
+        let request = JoinRequest { cluster_id: self.view.cluster_id().to_owned() };
         let reply: JoinReply = self.caller.post_json(&url, &request, JOIN_TIMEOUT).await.map_err(|error| {
             let why = match error {
                 CallError::Api(error) => error.message,
@@ -298,7 +189,7 @@ impl Node {
     /// Promotes the learner `replica`. Fails unless the learner responds and is nearly caught up, and a majority of the
     /// new voters works. Also succeeds if the replica is already a voter.
     async fn promote(&self, replica: ReplicaId) -> Result<(), ApiError> {
-        let report = self.raft_metrics();
+        let report = self.view.raft_metrics();
         let membership = report.membership_config.membership();
         let learner = membership.non_write_voter_ids().filter(|id| id.replica == replica).last();
         let Some(learner) = learner else {
@@ -309,8 +200,8 @@ impl Node {
             return Err(conflict(format!("replica {replica} is not a member; add it first")));
         };
         // A small lag alone proves nothing: in an idle cluster, a dead learner does not fall behind.
-        if !self.responded_recently(&report, learner) {
-            return Err(busy(self.why_silent(&report, learner)));
+        if !self.view.responded_recently(&report, learner) {
+            return Err(busy(self.view.why_silent(&report, learner)));
         }
         match lag_entries(&report, learner) {
             Some(lag) if lag <= PROMOTE_LAG_ENTRIES_MAX => {}
@@ -318,7 +209,7 @@ impl Node {
                 let text = format!("replica {replica} is {lag} log entries behind; try again when it has caught up");
                 return Err(busy(text));
             }
-            None => return Err(busy(self.why_silent(&report, learner))),
+            None => return Err(busy(self.view.why_silent(&report, learner))),
         }
         // An earlier incarnation loses its vote in the same change (ADR 0008). With two changes, the cluster would
         // temporarily have a larger quorum with a voter that never returns.
@@ -334,12 +225,15 @@ impl Node {
     /// membership. `stopped` is a replica that is about to be stopped, and so does not count as working.
     async fn check_majority(&self, voters: &BTreeSet<RaftId>, stopped: Option<ReplicaId>) -> Result<(), ApiError> {
         let running: Vec<RaftId> = voters.iter().copied().filter(|id| Some(id.replica) != stopped).collect();
-        let responses = join_all(running.iter().map(|id| self.responds_within(VOTER_RESPONSE_TIMEOUT, *id))).await;
-        let report = self.raft_metrics();
+        let responses = join_all(running.iter().map(|id| self.view.responds_within(VOTER_RESPONSE_TIMEOUT, *id))).await;
+        let report = self.view.raft_metrics();
         let mut problems = BTreeMap::new();
         for (id, has_responded) in running.iter().zip(&responses) {
-            let problem =
-                if *has_responded { self.why_not_working(&report, *id) } else { Some(self.why_silent(&report, *id)) };
+            let problem = if *has_responded {
+                self.view.why_not_working(&report, *id)
+            } else {
+                Some(self.view.why_silent(&report, *id))
+            };
             problems.extend(problem.map(|problem| (*id, problem)));
         }
         let working = running.len() - problems.len();
@@ -361,7 +255,7 @@ impl Node {
     /// the remaining voters works. If `replica` is this leader, it only transfers leadership, and the returned error
     /// tells the caller to retry on the new leader.
     async fn remove(&self, replica: ReplicaId) -> Result<(), ApiError> {
-        let report = self.raft_metrics();
+        let report = self.view.raft_metrics();
         let membership = report.membership_config.membership();
         let voters: BTreeSet<RaftId> = membership.voter_ids().filter(|id| id.replica == replica).collect();
         let learners: BTreeSet<RaftId> = membership.non_write_voter_ids().filter(|id| id.replica == replica).collect();
@@ -373,15 +267,15 @@ impl Node {
             self.check_majority(&remaining, None).await?;
             // Raft lets a leader remove itself, but the cluster then waits for an election. Transferring leadership
             // first avoids that pause (Raft dissertation, section 4.2.2).
-            if replica == self.id() {
-                self.transfer_leadership("this replica is being removed").await.map_err(|error| {
+            if replica == self.view.id() {
+                self.transfers.transfer_leadership("this replica is being removed").await.map_err(|error| {
                     busy(format!(
                         "cannot remove replica {replica}: it is the leader, and the leadership transfer failed: {}",
                         error.message
                     ))
                 })?;
                 let text = format!("replica {replica} transferred its leadership; send the request to the new leader");
-                return Err(ApiError::new(ErrorKind::NotLeader, text).with_leader(self.status().leader));
+                return Err(ApiError::new(ErrorKind::NotLeader, text).with_leader(self.view.status().leader));
             }
             self.events.note(report.current_term, EventDetails::Removing { replica });
             self.change(Change::RemoveVoters(voters)).await?;
@@ -400,10 +294,10 @@ impl Node {
     pub async fn finish_joint_membership(&self) {
         // A joint membership is the first half of a change. If the lock below is held, a running step will complete it.
         // Otherwise a no-op change makes openraft write the final membership.
-        if !is_joint(&self.raft_metrics()) {
+        if !is_joint(&self.view.raft_metrics()) {
             return;
         }
-        let Ok(_one_at_a_time) = self.changing_members.try_lock() else { return };
+        let Ok(_one_at_a_time) = self.changing.try_lock() else { return };
         let changed = self.change(Change::AddVoterIds(BTreeSet::new())).await;
         if let Err(error) = changed {
             tracing::info!(%error, "cannot complete an earlier leader's membership change yet");
@@ -411,11 +305,12 @@ impl Node {
     }
 
     /// Asks Raft to change the membership, and waits until the change is committed. The caller must hold the lock
-    /// `changing_members`.
+    /// `changing`.
     async fn change(&self, change: Change) -> Result<(), ApiError> {
-        assert!(self.changing_members.try_lock().is_err(), "a membership change runs without the lock");
+        assert!(self.changing.try_lock().is_err(), "a membership change runs without the lock");
         let keeps_removed_as_learners = false;
-        self.raft
+        self.view
+            .raft
             .change_membership(change, keeps_removed_as_learners)
             .await
             .map(drop)
@@ -431,7 +326,7 @@ impl Node {
             RaftError::APIError(ClientWriteError::ChangeMembershipError(error)) => conflict(error.to_string()),
             RaftError::APIError(ClientWriteError::ForwardToLeader(_)) => {
                 let text = "this replica is no longer the leader; send the request to the new leader";
-                ApiError::new(ErrorKind::NotLeader, text).with_leader(self.status().leader)
+                ApiError::new(ErrorKind::NotLeader, text).with_leader(self.view.status().leader)
             }
             error => ApiError::new(ErrorKind::Internal, error.to_string()),
         }

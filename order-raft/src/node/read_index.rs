@@ -34,54 +34,26 @@ impl Node {
         let began = Instant::now();
         // Read the term from Raft's own state, because the metrics may not show yet that this replica has voted for
         // another candidate.
-        let state = self.raft.with_raft_state(|state| {
+        let state = self.view.raft.with_raft_state(|state| {
             (
                 state.vote_ref().leader_id.term,
                 state.local_committed().copied(),
                 Arc::clone(state.membership_state.effective()),
             )
         });
-        let (state, ()) = tokio::join!(state, self.send_heartbeats());
+        let (state, ()) = tokio::join!(state, self.view.send_heartbeats());
         let (current, committed, members) = state.ok()?;
         if current != term {
             return None;
         }
-        let work = Duration::from_millis(self.config.raft.election_timeout_max_ms());
-        let limit = members.voter_ids().map(|id| self.peers.get(id).timeout(work)).max()?;
-        let confirmed = self.wait_acknowledged(limit, || self.quorum_ack(term, &members) > Some(began));
+        let work = Duration::from_millis(self.view.config.raft.election_timeout_max_ms());
+        let limit = members.voter_ids().map(|id| self.view.peers.get(id).timeout(work)).max()?;
+        let confirmed = self.view.wait_acknowledged(limit, || self.view.quorum_ack(term, &members) > Some(began));
         let mut leads = self.gate.watch_term();
         tokio::select! {
             is_confirmed = confirmed => if is_confirmed { committed.map(|id| id.index) } else { None },
             _ = leads.wait_for(|leads| *leads != Some(term)) => None,
         }
-    }
-
-    /// Sends each follower a heartbeat without waiting for the next interval.
-    pub(super) async fn send_heartbeats(&self) {
-        // Otherwise a stream of reads would keep a deliberately silent leader in office.
-        if !self.sends_heartbeats() {
-            return;
-        }
-        // Raft waits for a follower that has not acknowledged its last heartbeat, so let the network retry that one.
-        self.peers.heartbeat_wanted.notify_waiters();
-        // This fails only when Raft has stopped, and then no reply arrives either.
-        let _ = self.raft.trigger().heartbeat().await;
-    }
-
-    /// Waits until the condition `holds` is true, rechecking after each acknowledgement from a follower. Returns false
-    /// if it is still not true after `limit`.
-    pub(super) async fn wait_acknowledged(&self, limit: Duration, holds: impl Fn() -> bool) -> bool {
-        let waiting = async {
-            loop {
-                // Subscribe before the check, or an acknowledgement in between would be missed.
-                let next = self.peers.acknowledged.notified();
-                if holds() {
-                    return;
-                }
-                next.await;
-            }
-        };
-        timeout(limit, waiting).await.is_ok()
     }
 
     /// Takes the commit index, then confirms with a quorum that this replica still leads. A partitioned leader may not
@@ -95,7 +67,7 @@ impl Node {
         let status = self.admit().map_err(|error| ApiError { outcome: None, ..error })?;
         match timeout(READ_TIMEOUT, self.confirm_leadership(status.term)).await {
             Ok(Some(index)) => Ok(ReadIndex {
-                cluster_id: self.cluster_id.clone(),
+                cluster_id: self.view.cluster_id().to_owned(),
                 index,
                 last: status.last_log_index.unwrap_or(index),
             }),
@@ -116,12 +88,12 @@ impl Node {
     }
 
     /// Like [`Self::catch_up`], but also waits for the entries that the leader has not committed yet.
-    pub(super) async fn catch_up_with_log(&self) -> Result<(), ApiError> {
+    pub(crate) async fn catch_up_with_log(&self) -> Result<(), ApiError> {
         self.catch_up_to(|leader| leader.last).await
     }
 
     async fn catch_up_to(&self, target: fn(ReadIndex) -> u64) -> Result<(), ApiError> {
-        let leads = self.status().role == Role::Leader;
+        let leads = self.view.status().role == Role::Leader;
         let index = target(if leads { self.read_index().await? } else { self.read_index_of_leader().await? });
         timeout(READ_TIMEOUT, self.wait_applied(index)).await.map_err(|_| {
             let applied = self.state.applied_index();
@@ -136,15 +108,15 @@ impl Node {
     async fn read_index_of_leader(&self) -> Result<ReadIndex, ApiError> {
         let no_leader = |why: String| Err(ApiError::new(ErrorKind::NoLeader, why));
         // Raft remembers a leader until the next election. Avoid waiting for a dead one to time out.
-        if !self.hears_leader() {
-            return no_leader(self.why_no_leader());
+        if !self.view.hears_leader() {
+            return no_leader(self.view.why_no_leader());
         }
-        let metrics = self.raft_metrics();
-        let leader = metrics.current_leader.and_then(|id| self.addresses(&metrics, id));
-        let Some(leader) = leader else { return no_leader(self.why_no_leader()) };
+        let metrics = self.view.raft_metrics();
+        let leader = metrics.current_leader.and_then(|id| self.view.addresses(&metrics, id));
+        let Some(leader) = leader else { return no_leader(self.view.why_no_leader()) };
         let url = self.caller.url(&leader.admin, "/admin/read-index");
         match self.caller.get_json::<Data<ReadIndex>>(&url, READ_TIMEOUT).await {
-            Ok(Data { data }) if data.cluster_id == self.cluster_id => Ok(data),
+            Ok(Data { data }) if data.cluster_id == self.view.cluster_id() => Ok(data),
             // Another cluster responded, so its index means nothing here. That happens after a restore, because the new
             // cluster reuses the old addresses.
             Ok(Data { data }) => {

@@ -156,7 +156,7 @@ impl Proposer {
             }
         }
         self.respond_to_released(&mut effects);
-        self.propose(&mut effects);
+        self.form_entries(&mut effects);
         effects
     }
 
@@ -190,7 +190,7 @@ impl Proposer {
     }
 
     /// Turns queued requests into proposals while the pipeline has capacity.
-    fn propose(&mut self, effects: &mut Vec<ProposerEffect>) {
+    fn form_entries(&mut self, effects: &mut Vec<ProposerEffect>) {
         while self.proposed.len() < PROPOSALS_IN_FLIGHT_MAX && !self.queue.is_empty() {
             let proposed: usize = self.proposed.values().flatten().map(|waiting| waiting.items).sum();
             let has_room = proposed < PROPOSED_ITEMS_MAX;

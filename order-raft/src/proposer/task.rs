@@ -11,6 +11,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
+    adapters::OrderRaft,
     catalog_sync::{
         gate::{Gate, sleep_until},
         holder::CatalogHolder,
@@ -18,7 +19,7 @@ use crate::{
     metrics,
     proposer::{ProposalKey, Proposer, ProposerEffect, ProposerEvent, RequestKey, clock::ClusterClock},
     raft::types::{AppliedCommand, LogCommand, TypeConfig},
-    state_machine::{ReplicatedState, adapter::OrderRaft},
+    state_machine::ReplicatedState,
 };
 
 /// A request for the proposer: operations that go into one log entry, and the response channel.

@@ -17,7 +17,7 @@
 //!
 //! An fsync takes far longer than a write, so the two are separate. Suppose that a follower receives entry 42:
 //!
-//! 1. `LogStore::append` writes the entry to RocksDB without syncing, and to a cache of the newest entries
+//! 1. `LogStore::write_entries` writes the entry to RocksDB without syncing, and to a cache of the newest entries
 //!    (`log_store/recent.rs`). From now on the entry can be read.
 //! 2. The flusher thread (`log_store/flusher.rs`) syncs RocksDB's write-ahead log. Entries that arrive during this
 //!    fsync share the next one.
@@ -37,7 +37,7 @@
 //! - The sync mark is never ahead of an intact log. It is raised after a sync, and lowered before a truncation.
 //! - A failed write or fsync is never retried, because the disk contents are unknown afterwards.
 //!
-//! Start with [`status::ReplicaStatus::admit`], and then read `append` and `open` in `log_store/mod.rs`.
+//! Start with [`status::ReplicaStatus::admit`], and then read `write_entries` and `open` in `log_store/mod.rs`.
 
 pub mod data_dir;
 pub mod events;

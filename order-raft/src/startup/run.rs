@@ -15,20 +15,20 @@ use bazaar_runtime::{
     storage::data_dir::DataDir,
     telemetry::metrics::{self, DATA},
 };
-use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
+use tokio_util::sync::CancellationToken;
 
 use crate::{
     backup::{replacement, switch},
-    http::{admin, admin_state::Admin, restore::Restorer, service},
+    http::{admin, restore::Restorer, service},
     membership::identity::Identity,
     metrics::METRICS,
-    node::start::{Started, Stores, start},
     raft::{
         data_dir::{DATA_FORMAT, DATA_KIND, LOG_DIRECTORY, Part, has_lost_marker, recorded_fault},
         fault::Fault,
         log_store::{LogOwner, LogStore},
         types::RaftId,
     },
+    replica::start::{Stores, start},
     startup::{
         Listeners, joining,
         repair::{Corrupt, Stopper},
@@ -104,21 +104,12 @@ async fn run_until(
     // Stop the listeners first and the work behind them last, so that in-flight requests get their responses.
     let listen = CancellationToken::new();
     let work = CancellationToken::new();
-    let log = stores.log.clone();
-    let Started { node, mut tasks, raft, gate, events } =
+    let (replica, mut tasks) =
         start(config, data.path(), stores, &work, listeners.peers, &tls).await.inspect_err(stop_if_corrupt)?;
-    tracing::info!(id = node.id(), cluster = node.cluster_id(), "replica started");
-    let admin = Admin {
-        node: Arc::clone(&node),
-        state: Arc::clone(&state),
-        log,
-        gate,
-        events: Arc::clone(&events),
-        data: data.path().to_owned(),
-    };
+    tracing::info!(id = replica.view.id(), cluster = replica.view.cluster_id(), "replica started");
     let serving = async {
-        let service = service::routes(Arc::clone(&node), &tls, listen.clone());
-        let admin = admin::routes(admin, &restorer, &tls, &auth);
+        let service = service::routes(Arc::clone(&replica), &tls, listen.clone());
+        let admin = admin::routes(Arc::clone(&replica), &restorer, &tls, &auth);
         let limits = HttpLimits::default();
         let service = serve(tls.internal(listeners.service), service, limits, listen.clone());
         let admin = serve(tls.internal(listeners.admin), admin, limits, listen.clone());
@@ -126,27 +117,25 @@ async fn run_until(
     };
     let stopping = async {
         shutdown.cancelled().await;
-        events.note(node.status().term, EventDetails::Stopping);
-        if let Err(error) = node.transfer_leadership("this replica is stopping").await {
+        replica.events.note(replica.node.status().term, EventDetails::Stopping);
+        if let Err(error) = replica.transfers.transfer_leadership("this replica is stopping").await {
             tracing::info!(%error, "stopping without a leadership transfer; the other replicas must elect a leader");
         }
         listen.cancel();
     };
-    // On a follower, each append wakes this future. In a task of its own, that does not also poll the listeners below.
-    let following = AbortOnDropHandle::new(tokio::spawn(Arc::clone(&node).follow_raft(work.clone())));
     let result = tokio::select! {
         biased;
         // This branch comes first, because its error is clearer than the one that Raft reports when an apply fails.
         fault = state.failed() => Err(fault.into()),
-        ended = following => ended.unwrap_or_else(|panic| Err(panic.into())),
+        ended = &mut tasks.roles => ended.unwrap_or_else(|panic| Err(panic.into())),
         (result, ()) = async { tokio::join!(serving, stopping) } => result,
         // A replica without one of its tasks looks healthy but does nothing. Exit, so that another replica can lead.
-        Some(ended) = tasks.join_next() => Err(anyhow::anyhow!("a background task stopped unexpectedly: {ended:?}")),
+        Some(ended) = tasks.jobs.join_next() => Err(anyhow::anyhow!("a background task stopped unexpectedly: {ended:?}")),
     };
     let result = result.inspect_err(stop_if_corrupt);
     work.cancel();
-    while tasks.join_next().await.is_some() {}
-    let stopped = raft.shutdown().await.context("cannot stop Raft");
+    while tasks.jobs.join_next().await.is_some() {}
+    let stopped = replica.view.raft.shutdown().await.context("cannot stop Raft");
     result.and(stopped)
 }
 

@@ -1,11 +1,11 @@
-//! Compares the state of this replica with the summary of another one. `node/divergence.rs` acts on the result.
+//! Compares the state of this replica with the summary of another one. `jobs/divergence.rs` acts on the result.
 
 use super::{Summary, index_of, store::StateDb};
 use crate::raft::fault::Fault;
 
 /// Whether another replica's state contradicts this one's; `None` if this one must apply more entries first. `db` has
 /// at least what `own` describes. Blocks.
-pub(crate) fn differs(own: &Summary, db: &StateDb, other: &Summary) -> Result<Option<bool>, Fault> {
+pub(crate) fn contradicts(own: &Summary, db: &StateDb, other: &Summary) -> Result<Option<bool>, Fault> {
     let own_id = own.position.last_applied;
     let other_id = other.position.last_applied;
     // Applied entries are committed, so they are all in one log, in which term and index grow together (the State

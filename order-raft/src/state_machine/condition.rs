@@ -57,6 +57,11 @@ impl Condition {
         of_state.or_else(|| Some((Part::Log, self.old_log_corruption.get()?.clone())))
     }
 
+    /// Whether this replica cannot read some of its old data.
+    pub(crate) fn is_corrupt(&self) -> bool {
+        self.corruption().is_some()
+    }
+
     /// Whether the data disk is low on space.
     pub(crate) fn is_full(&self) -> bool {
         *self.room.lock() != Room::Enough

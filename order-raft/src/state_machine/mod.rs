@@ -7,7 +7,8 @@
 //! # The parts
 //!
 //! [`ReplicatedState`] is the core. It keeps the stocks and the open holds in memory, and everything in a RocksDB
-//! database ([`store`]). In a running replica, only openraft applies entries to it, through the [`adapter`].
+//! database ([`store`]). In a running replica, only openraft applies entries to it, through its
+//! [adapter](crate::adapters::state_machine).
 //!
 //! - [`order_rows`] packs orders into rows.
 //! - `reads.rs` serves queries. `feed.rs` reads the *feed*, the numbered list of all orders and other events.
@@ -34,7 +35,6 @@
 //!
 //! Start with [`ReplicatedState::apply`], then read [`store`].
 
-pub mod adapter;
 pub(crate) mod comparison;
 pub mod condition;
 pub mod families;
@@ -110,7 +110,7 @@ pub struct ReplicatedState {
     applied: watch::Sender<Option<LogId>>,
     index: Index,
     faults: Faults,
-    snapshot_problem: Problems<()>,
+    pub(crate) snapshot_problem: Problems<()>,
 }
 
 /// The part of the state that is in memory and changes with each applied entry.
@@ -494,7 +494,7 @@ impl ReplicatedState {
     }
 
     /// The last applied entry and the membership at that entry, even if its changes are still only in memory.
-    fn position(&self) -> LastApplied {
+    pub(crate) fn position(&self) -> LastApplied {
         self.inner().position.clone()
     }
 }

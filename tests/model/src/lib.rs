@@ -9,7 +9,7 @@
 //!
 //! | service | model |
 //! |---|---|
-//! | `Gate::released`, `Node::grant`, `network/{append, server}.rs`, `node/lease_times.rs` | `replica.rs` |
+//! | `Gate::released`, `jobs::leases::grant`, `network/{append, server}.rs`, `jobs/leases.rs` | `replica.rs` |
 //! | `Node::read`, the proposer's responses, `Publishing::follow_announcements` | `properties.rs` |
 //! | `catalog/src/{catalog/, lease.rs}`, `frontend/src/lookup/{mod, link}.rs` | `step.rs` |
 //!

@@ -155,7 +155,7 @@ impl Replica {
         self.deposed.map_or(now, |deposed| deposed.at)
     }
 
-    /// Like `Node::grant`.
+    /// Like `jobs::leases::grant`.
     pub fn grant(&mut self, bounds: &Bounds, now: MonotonicTime) -> Option<LeaseGrant> {
         if !bounds.has_promises {
             return self.release.grant(self.quorum_ack(now).plus(bounds.leases().ttl()), self.applied, now);

@@ -62,6 +62,16 @@ fn every_link_has_a_target_and_the_index_has_every_page() -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn the_reading_list_names_items_that_exist() -> Result<()> {
+    let list = project().join("docs/internals/reading-list.md");
+    for found in Regex::new(r"\[`(?:\w+::)?(\w+)`\]\(([^)]+)\)")?.captures_iter(&fs::read_to_string(&list)?) {
+        let definition = Regex::new(&format!(r"(fn|struct|enum|trait|pub) {}\b", &found[1]))?;
+        ensure!(definition.is_match(&fs::read_to_string(list.with_file_name(&found[2]))?), "{} is stale", &found[0]);
+    }
+    Ok(())
+}
+
 /// The tests kill the example at every line. That covers the guide only if both have the same code.
 #[test]
 fn the_checkout_of_the_shop_guide_is_that_of_the_example() -> Result<()> {

@@ -190,28 +190,33 @@ impl Replicas {
                 }
                 link.offer(&self.health_check());
             }
-            // If a frontend cannot reach the leader but a follower can, the frontend asks that follower to take over.
-            // It waits for two such checks in a row, because a follower needs a moment to notice that its leader is
-            // gone.
-            let unreachable =
-                if self.own == Identity::Frontend { self.directory().unreachable_leader() } else { Vec::new() };
-            checks_in_a_row = if unreachable == was_unreachable { checks_in_a_row + 1 } else { 1_usize };
-            was_unreachable = unreachable;
-            // It asks the followers round-robin, because one of them may be unable to lead.
-            if checks_in_a_row >= 2
-                && let Some(&(follower, leader)) =
-                    was_unreachable.get((checks_in_a_row - 2) % was_unreachable.len().max(1))
-                && let Some(link) = self.link(follower)
-            {
-                if checks_in_a_row == 2 {
-                    tracing::warn!(
-                        leader,
-                        "cannot reach the leader, but replica {follower} can; asking it to take over"
-                    );
-                }
-                // This is only a request. The current leader decides, because other frontends may still reach it.
-                link.offer(&ToReplica::Lead);
+            self.ask_for_a_reachable_leader(&mut was_unreachable, &mut checks_in_a_row);
+        }
+    }
+
+    /// If a frontend cannot reach the leader but a follower can, the frontend asks that follower to take over. It waits
+    /// for two such checks in a row, because a follower needs a moment to notice that its leader is gone. The arguments
+    /// keep the result of the previous check, and how often it has been the same.
+    fn ask_for_a_reachable_leader(
+        &self,
+        was_unreachable: &mut Vec<(ReplicaId, ReplicaId)>,
+        checks_in_a_row: &mut usize,
+    ) {
+        let unreachable =
+            if self.own == Identity::Frontend { self.directory().unreachable_leader() } else { Vec::new() };
+        *checks_in_a_row = if unreachable == *was_unreachable { *checks_in_a_row + 1 } else { 1 };
+        *was_unreachable = unreachable;
+        // It asks the followers round-robin, because one of them may be unable to lead.
+        if *checks_in_a_row >= 2
+            && let Some(&(follower, leader)) =
+                was_unreachable.get((*checks_in_a_row - 2) % was_unreachable.len().max(1))
+            && let Some(link) = self.link(follower)
+        {
+            if *checks_in_a_row == 2 {
+                tracing::warn!(leader, "cannot reach the leader, but replica {follower} can; asking it to take over");
             }
+            // This is only a request. The current leader decides, because other frontends may still reach it.
+            link.offer(&ToReplica::Lead);
         }
     }
 

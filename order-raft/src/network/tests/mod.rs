@@ -33,17 +33,18 @@ use self::peer::{
     CLUSTER, SERVER_ID, TestPeer, TestServer, WAIT_MAX, append, conflict, eventually, network, network_of, peers,
 };
 use super::{
-    Liveness, PeerNetwork,
+    Dialers, Liveness,
     call::{PeerError, call},
     messages::{LinkKind, LostLeader, PeerHello, PeerStatus, SnapshotOffer, ToPeer},
 };
 use crate::{
+    adapters::{network::PeerNetwork, state_machine::StateMachine},
     raft::{
         log_store::{LogStore, test_entries::log_id},
         types::{LogCommand, Member, RaftId, SnapshotMeta, StoredMembership, TypeConfig, Vote},
     },
     snapshot_dir::{SnapshotDir, SnapshotFile},
-    state_machine::{ReplicatedState, adapter::StateMachine},
+    state_machine::ReplicatedState,
 };
 
 const FIRST: RaftId = RaftId { replica: 1, incarnation: 0 };
@@ -70,7 +71,7 @@ async fn every_call_gets_its_own_response() {
 async fn the_status_of_a_peer_follows_its_changes_and_ends_with_the_link() {
     let server = TestServer::start(TestPeer::responsive()).await;
     let peers = peers(FIRST, CLUSTER);
-    let _connection = network_of(&peers).connect(SERVER_ID, &server.member());
+    let _connection = network_of(&peers).dialers.connect(SERVER_ID, &server.member());
     let lost_leader = || peers.get(SERVER_ID).status().map(|status| status.lost_leader);
     eventually("the first status arrives", || lost_leader() == Some(None)).await;
     let lost = LostLeader { vote: Vote::new_committed(4, RaftId::initial(3)), last_log_id: None };
@@ -87,7 +88,7 @@ async fn a_leader_has_exited_only_if_its_port_and_its_links_are_closed() {
     let mut leader = follower.client().await;
     leader.append_entries(append(5), option()).await.unwrap().unwrap();
     let (_socket, member) = closed_port().await;
-    let _connection = network_of(&follower.peers).connect(FIRST, &member);
+    let _connection = network_of(&follower.peers).dialers.connect(FIRST, &member);
     eventually("the port refuses", || follower.peers.failure(FIRST).is_some()).await;
     assert_eq!(follower.peers.liveness(FIRST), Liveness::Heard, "a firewall may refuse one direction");
     drop(leader);
@@ -298,7 +299,8 @@ async fn a_corrupt_snapshot_is_not_sent_and_does_not_stop_raft() {
     let (_directory, dir) = snapshot_directory();
     let snapshot = Snapshot { meta: meta(), snapshot: dir };
     let check = Arc::new(|path: &std::path::Path| Err(anyhow::anyhow!("{} is corrupt", path.display())));
-    let mut network = PeerNetwork::new(peers(FIRST, CLUSTER), Connector::default(), check, Arc::new(|_, _| {}));
+    let mut network =
+        PeerNetwork::new(Dialers::new(peers(FIRST, CLUSTER), Connector::default()), check, Arc::new(|_, _| {}));
     network.rejected_snapshot_pause = Duration::ZERO;
     let mut client = network.new_snapshot_client(SERVER_ID, &server.member()).await;
     let sent = client.full_snapshot(Vote::new_committed(3, FIRST), snapshot, future::pending(), option()).await;
@@ -331,7 +333,8 @@ async fn the_reason_for_a_rejected_snapshot_is_reported_and_kept_until_one_is_ac
     let reports = Arc::clone(&reported);
     let peers = peers(FIRST, CLUSTER);
     let on_event = Arc::new(move |_, what| reports.lock().push(what));
-    let mut network = PeerNetwork::new(Arc::clone(&peers), Connector::default(), Arc::new(|_| Ok(())), on_event);
+    let mut network =
+        PeerNetwork::new(Dialers::new(Arc::clone(&peers), Connector::default()), Arc::new(|_| Ok(())), on_event);
     let mut client = network.new_snapshot_client(SERVER_ID, &server.member()).await;
     let vote = Vote::new_committed(3, FIRST);
     let snapshot = Snapshot { meta: meta(), snapshot: dir };

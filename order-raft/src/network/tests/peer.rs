@@ -22,7 +22,8 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    network::{PeerClient, PeerNetwork, PeerServerConfig, Peers, RaftPeer, serve_peers},
+    adapters::network::{PeerClient, PeerNetwork},
+    network::{Dialers, PeerServerConfig, Peers, RaftPeer, serve_peers},
     raft::{
         log_store::test_entries::{blank, log_id},
         types::{LogId, Member, RaftId, SnapshotMeta, TypeConfig, Vote},
@@ -150,7 +151,7 @@ impl TestServer {
         let failing = Arc::clone(&state);
         let config = PeerServerConfig {
             condition: Arc::new(Condition::new(Arc::clone(&state))),
-            peer,
+            raft: peer,
             peers: Arc::clone(&peers),
             on_offer: Box::new(|_| {}),
             on_forgotten: Box::new(move |fault| failing.fail(fault)),
@@ -188,7 +189,7 @@ pub(super) fn peers(own: RaftId, cluster: &str) -> Arc<Peers> {
 }
 
 pub(super) fn network_of(peers: &Arc<Peers>) -> PeerNetwork {
-    PeerNetwork::new(Arc::clone(peers), Connector::default(), Arc::new(|_| Ok(())), Arc::new(|_, _| {}))
+    PeerNetwork::new(Dialers::new(Arc::clone(peers), Connector::default()), Arc::new(|_| Ok(())), Arc::new(|_, _| {}))
 }
 
 /// Replica 1's network.

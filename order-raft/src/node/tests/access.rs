@@ -92,23 +92,15 @@ impl Guarded {
         let cluster = Cluster::start(0).await;
         cluster.release(u64::MAX);
         let (directory, config, tls, auth) = Self::credentials();
-        let node = &cluster.node;
-        let shown = Admin {
-            node: Arc::clone(node),
-            state: Arc::clone(&node.state),
-            log: node.log.clone(),
-            gate: Arc::clone(&node.gate),
-            events: Arc::clone(&node.events),
-            data: node.data.clone(),
-        };
+        let replica = &cluster.replica;
         let start = async |routes| {
             let listener = listen().await;
             let address = listener.local_addr().unwrap();
             tokio::spawn(serve(tls.internal(listener), routes, HttpLimits::default(), CancellationToken::new()));
             address
         };
-        let service = start(service::routes(Arc::clone(node), &tls, CancellationToken::new())).await;
-        let admin = start(admin::routes(shown, &restorer(&node.data), &tls, &auth)).await;
+        let service = start(service::routes(Arc::clone(replica), &tls, CancellationToken::new())).await;
+        let admin = start(admin::routes(Arc::clone(replica), &restorer(&replica.data), &tls, &auth)).await;
         Self { service, admin, tls: config, _directory: directory, _cluster: Some(cluster) }
     }
 
@@ -181,7 +173,7 @@ async fn no_process_opens_a_link_in_the_name_of_another_replica() {
     let cluster = Cluster::start(0).await;
     let address = cluster.config.replica(LEADER).unwrap().peers.to_string();
     let dial = async |process| {
-        let hello = PeerHello { from: RaftId::initial(2), to: cluster.node.raft_id, kind: LinkKind::Control };
+        let hello = PeerHello { from: RaftId::initial(2), to: cluster.node.view.raft_id(), kind: LinkKind::Control };
         let mut dialer = Dialer::new(Connector::default(), process, Replica(LEADER), address.clone());
         dialer.dial(hello, Some(CLUSTER)).await.map(drop)
     };

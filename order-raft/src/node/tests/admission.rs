@@ -26,13 +26,13 @@ async fn one_invalid_operation_keeps_the_whole_call_out_of_the_log() {
         hold_seconds: None,
     });
     let refusal = ApiError::from(empty.validate().unwrap_err()).with_outcome(CommitStatus::NotApplied);
-    let before = cluster.node.log.bounds();
+    let before = cluster.replica.log.bounds();
     for position in 0..=2 {
         let mut operations = vec![buy(1), buy(2)];
         operations.insert(position, empty.clone());
         assert_eq!(in_time(cluster.node.submit(operations)).await, Err(refusal.clone()), "at {position}");
     }
-    assert_eq!(cluster.node.log.bounds(), before);
+    assert_eq!(cluster.replica.log.bounds(), before);
 }
 
 #[tokio::test]
@@ -48,9 +48,9 @@ async fn a_leader_that_transfers_leadership_gives_no_trade_read_lease_or_backup_
     // An attempt ends early only if the successor responded late.
     let transfer = in_time(async {
         loop {
-            let mut attempt = Box::pin(node.transfer_to(successor.id, "a test"));
+            let mut attempt = Box::pin(node.transfers.transfer_to(successor.id, "a test"));
             let has_begun = poll_fn(|context| match attempt.as_mut().poll(context) {
-                Poll::Pending if node.transfer.successor(node.status().term).is_none() => Poll::Pending,
+                Poll::Pending if node.transfers.running.successor(node.status().term).is_none() => Poll::Pending,
                 polled => Poll::Ready(polled.is_pending()),
             });
             if has_begun.await {
@@ -64,7 +64,7 @@ async fn a_leader_that_transfers_leadership_gives_no_trade_read_lease_or_backup_
     let refusal = ApiError::new(ErrorKind::NoLeader, text).with_leader(Some(1));
     assert_eq!(node.query(OrderByNumber(1)).await, Err(refusal.clone()));
     assert_eq!(node.submit(vec![buy(2)]).await, Err(refusal.with_outcome(CommitStatus::NotApplied)));
-    assert_eq!(node.grant(node.peers.clock.now()), None);
+    assert_eq!(grant(node, node.view.peers.clock.now()), None);
     let url = format!("http://{}/admin/backup", cluster.config.replica(LEADER).unwrap().admin);
     let backup = Caller::new().post(url).send().await.unwrap();
     assert_eq!(backup.status(), 503);
@@ -121,7 +121,7 @@ async fn after_a_jump_of_its_clock_a_leader_takes_no_trade_without_a_new_reading
     let cluster = Cluster::start(0).await;
     let node = &cluster.node;
     cluster.release(u64::MAX);
-    let before = node.log.bounds();
+    let before = cluster.replica.log.bounds();
     let arrived = Instant::now();
     let mut traded = pin!(node.submit(vec![buy(1)]));
     // The node keeps discarding these old readings because they are not from members.
@@ -134,5 +134,5 @@ async fn after_a_jump_of_its_clock_a_leader_takes_no_trade_without_a_new_reading
     let text = "the leader's clock jumped, and no other replica has reported its time; try again";
     let refusal = ApiError::new(ErrorKind::NoQuorum, text).with_outcome(CommitStatus::NotApplied);
     assert_eq!(in_time(with_old_readings).await, Err(refusal));
-    assert_eq!(node.log.bounds(), before);
+    assert_eq!(cluster.replica.log.bounds(), before);
 }

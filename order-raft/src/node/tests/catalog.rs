@@ -70,11 +70,11 @@ impl<'a> FakeCatalog<'a> {
     async fn append(&mut self, operations: Vec<Operation>) -> Option<Announcement> {
         let node = &self.cluster.node;
         self.cluster.followers[0].respond_to(RespondsTo::Heartbeats);
-        let before = node.log.bounds().last;
+        let before = self.cluster.replica.log.bounds().last;
         let command = LogCommand::encode(&Command { time: node.clock.now(), ..Command::new(operations) });
-        let raft = node.raft.clone();
+        let raft = node.view.raft.clone();
         tokio::spawn(async move { raft.client_write(command).await });
-        wait_until("the entry is appended", || node.log.bounds().last > before).await;
+        wait_until("the entry is appended", || self.cluster.replica.log.bounds().last > before).await;
         self.settle().await.pop()
     }
 
@@ -100,7 +100,7 @@ impl<'a> FakeCatalog<'a> {
 impl Cluster {
     async fn commit(&self) {
         self.followers[0].respond_to(RespondsTo::All);
-        wait_until("all entries are applied", || self.state.last_applied() == self.node.log.bounds().last).await;
+        wait_until("all entries are applied", || self.state.last_applied() == self.replica.log.bounds().last).await;
     }
 }
 
@@ -228,7 +228,7 @@ async fn a_confirmation_does_not_count_for_another_entry_at_its_index() {
     let mut catalog = FakeCatalog::connect(&cluster, 1, start).await.unwrap();
     let announcement = catalog.append(vec![buy(1)]).await.unwrap();
     catalog.confirm_announcement(&announcement).await;
-    let mut entry = cluster.node.log.entries(Some(start), 1).unwrap().remove(0);
+    let mut entry = cluster.replica.log.entries(Some(start), 1).unwrap().remove(0);
     entry.log_id.leader_id.term += 1;
     cluster.state.apply(&[&entry]).unwrap();
     catalog.next_batch().await;

@@ -11,7 +11,7 @@ use crate::state_machine::tests::{INDEX_STEP_ORDERS, indexed_orders, key, query}
 async fn a_full_queue_refuses_the_next_request_and_serves_all_others() {
     let cluster = Cluster::start(0).await;
     cluster.release(u64::MAX);
-    let count = start::SUBMISSIONS_MAX as u64;
+    let count = crate::replica::start::SUBMISSIONS_MAX as u64;
     let mut responses: Vec<_> = (1..=count).map(|key| Box::pin(cluster.node.submit(vec![buy(key)]))).collect();
     // The proposer shares this thread, so it cannot drain the queue meanwhile.
     for response in &mut responses {

@@ -96,9 +96,9 @@ async fn trades_go_on_after_a_transfer_to_a_voter_that_is_silent_or_stores_nothi
     cluster.write(vec![buy(1)]).await;
     let failed = |text: &str| Err(ApiError::new(ErrorKind::TransferFailed, text));
 
-    let transfer = in_time(node.transfer_to(silent.id, "a test")).await;
+    let transfer = in_time(node.transfers.transfer_to(silent.id, "a test")).await;
     assert_eq!(transfer, failed(&format!("replica 1 at {} is not responding", silent.address)));
-    let transfer = despite_late_responses(async || node.transfer_to(stuck.id, "a test").await).await;
+    let transfer = despite_late_responses(async || node.transfers.transfer_to(stuck.id, "a test").await).await;
     assert_eq!(transfer, failed("replica 2 did not receive the rest of the log in time"));
     assert_eq!(order_numbers(&in_time(node.submit(vec![buy(2)])).await.unwrap().decisions), [2]);
 }
@@ -111,14 +111,14 @@ async fn a_replica_stops_only_when_its_orders_differ_from_those_of_a_majority() 
     for id in 1..=3 {
         let voter = Follower::start(RaftId::initial(id), listen().await, &cluster.config, &open_for_tasks());
         let member = Member { peers: voter.address.to_string(), ..Member::default() };
-        in_time(node.raft.add_learner(voter.id, member, false)).await.unwrap();
+        in_time(node.view.raft.add_learner(voter.id, member, false)).await.unwrap();
         cluster.wait_for_catch_up(voter.id).await;
         cluster.change(MemberChange::Promote { id }).await.unwrap();
         voters.push(voter);
     }
     let diverge = async |voter: &Follower| {
         apply(&voter.condition.state, 1, &Command::new(vec![listing("A", 1).into(), buy(1)]));
-        let is_noticed = || node.comparisons.lock().get(&voter.id).is_some_and(|it| it.differs);
+        let is_noticed = || cluster.replica.comparisons.lock().get(&voter.id).is_some_and(|it| it.has_other_orders);
         wait_until("the difference is noticed", is_noticed).await;
     };
     // Replica 3 is the last one in a round, and the verdict follows before any other task runs.

@@ -11,10 +11,13 @@ mod membership;
 mod quorum;
 mod release;
 
-use std::{fmt::Debug, net::SocketAddr, pin::Pin};
+use std::{fmt::Debug, net::SocketAddr, path::PathBuf, pin::Pin};
 
 use anyhow::{Result, bail};
-use bazaar_protocol::{Address, config::ReplicaConfig};
+use bazaar_protocol::{
+    Address, ReplicaId,
+    config::{ClusterConfig, ReplicaConfig},
+};
 use bazaar_runtime::{Auth, Clock, HttpLimits, Tls, serve, storage::disk::Room};
 use bazaar_shop::{Cents, Command, Listing, ListingChange, Side, order::Decision};
 use futures::future::join_all;
@@ -22,20 +25,29 @@ use openraft::raft::{
     AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
     VoteResponse,
 };
-use tokio::{net::TcpListener, task::JoinSet};
-use tokio_util::sync::DropGuard;
+use tokio::{net::TcpListener, sync::watch};
+use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::{
-    start::{Started, Stores, start},
-    *,
-};
+use super::*;
 use crate::{
-    http::{admin, admin_state::Admin, restore::Restorer, service},
+    http::{admin, restore::Restorer, service},
+    jobs::leases::grant,
+    leadership::view::lag_entries,
     membership::identity::Identity,
-    network::{PeerServerConfig, RaftPeer, serve_peers},
-    raft::types::{LogCommand, Member, SnapshotMeta, TypeConfig, Vote},
+    network::{PeerServerConfig, Peers, RaftPeer, serve_peers},
+    raft::{
+        log_store::LogStore,
+        types::{LogCommand, Member, RaftId, SnapshotMeta, TypeConfig, Vote},
+    },
+    replica::{
+        Replica,
+        start::{Stores, Tasks, start},
+    },
     snapshot_dir::SnapshotDir,
-    state_machine::tests::{listing, open_for_tasks, trade},
+    state_machine::{
+        condition::Condition,
+        tests::{listing, open_for_tasks, trade},
+    },
 };
 
 /// The id of a restored cluster, which accepts a stock version only together with its id.
@@ -136,7 +148,7 @@ impl Follower {
         let responds_to = watch::Sender::new(RespondsTo::All);
         let condition = Arc::new(Condition::new(Arc::clone(empty)));
         let server = PeerServerConfig {
-            peer: FakeRaft(responds_to.clone()),
+            raft: FakeRaft(responds_to.clone()),
             peers: Peers::new(id, CLUSTER.into(), config, Clock::start()),
             condition: Arc::clone(&condition),
             on_offer: Box::new(|_| {}),
@@ -159,6 +171,7 @@ async fn listen() -> TcpListener {
 
 /// A leader with all its tasks and listeners, plus followers numbered from 1.
 pub(crate) struct Cluster {
+    pub(crate) replica: Arc<Replica>,
     pub(crate) node: Arc<Node>,
     pub(crate) state: Arc<ReplicatedState>,
     pub(crate) config: Arc<ClusterConfig>,
@@ -166,7 +179,7 @@ pub(crate) struct Cluster {
     /// The number of tasks watching the gate when no response is waiting.
     idle_watchers: usize,
     _stop: DropGuard,
-    _tasks: JoinSet<()>,
+    _tasks: Tasks,
     empty: (PathBuf, Arc<ReplicatedState>),
 }
 
@@ -199,18 +212,14 @@ impl Cluster {
         let path = data.as_path();
         let identity = Identity::create_restored(path, RaftId::initial(LEADER), CLUSTER.into()).unwrap();
         let log = LogStore::open(&path.join("raft"), |_| {}).unwrap();
-        let stores = Stores { identity, log: log.clone(), state: Arc::clone(&state) };
+        let stores = Stores { identity, log, state: Arc::clone(&state) };
         let work = CancellationToken::new();
         let tls = Tls::default();
-        let Started { node, mut tasks, gate, events, .. } =
-            start(Arc::clone(&config), path, stores, &work, peers, &tls).await.unwrap();
-        let following = Arc::clone(&node);
-        let stop = work.clone();
-        tasks.spawn(async move { following.follow_raft(stop).await.unwrap() });
-        let shown = Admin { node: Arc::clone(&node), state: Arc::clone(&state), log, gate, events, data: path.into() };
+        let (replica, tasks) = start(Arc::clone(&config), path, stores, &work, peers, &tls).await.unwrap();
+        let node = Arc::clone(&replica.node);
         for (listener, routes) in [
-            (service, service::routes(Arc::clone(&node), &tls, work.clone())),
-            (admin, admin::routes(shown, &restorer(path), &tls, &Auth::load(None).unwrap())),
+            (service, service::routes(Arc::clone(&replica), &tls, work.clone())),
+            (admin, admin::routes(Arc::clone(&replica), &restorer(path), &tls, &Auth::load(None).unwrap())),
         ] {
             tokio::spawn(serve(listener, routes, HttpLimits::default(), work.clone()));
         }
@@ -218,14 +227,14 @@ impl Cluster {
 
         let idle_watchers = node.gate.watchers();
         let _stop = work.drop_guard();
-        let cluster = Self { node, state, config, followers, idle_watchers, _stop, _tasks: tasks, empty };
+        let cluster = Self { replica, node, state, config, followers, idle_watchers, _stop, _tasks: tasks, empty };
         let change = ListingChange::list(Cents::new(100).unwrap(), 1_000_000);
         cluster.release(cluster.write(vec![Listing { change, ..listing("A", 0) }.into()]).await.log_index);
         cluster
     }
 
     /// The status that the follower at this zero-based index reports to the leader.
-    pub(super) fn condition_of(&self, follower: usize) -> &Condition {
+    pub(crate) fn condition_of(&self, follower: usize) -> &Condition {
         &self.followers[follower].condition
     }
 
@@ -240,7 +249,7 @@ impl Cluster {
     }
 
     async fn write_command(&self, command: &Command) -> Submitted {
-        let written = in_time(self.node.raft.client_write(LogCommand::encode(command))).await.unwrap();
+        let written = in_time(self.node.view.raft.client_write(LogCommand::encode(command))).await.unwrap();
         Submitted { log_index: written.log_id.index, decisions: written.data.decisions }
     }
 
@@ -262,15 +271,15 @@ impl Cluster {
     async fn add_learner(&self, id: RaftId) -> Follower {
         let learner = Follower::start(id, listen().await, &self.config, &self.empty);
         let member = Member { peers: learner.address.to_string(), ..Member::default() };
-        in_time(self.node.raft.add_learner(id, member, false)).await.unwrap();
+        in_time(self.node.view.raft.add_learner(id, member, false)).await.unwrap();
         self.wait_for_catch_up(id).await;
         learner
     }
 
     async fn wait_for_catch_up(&self, id: RaftId) {
         let has_caught_up = || {
-            let report = self.node.raft_metrics();
-            report.last_log_index == Some(self.state.applied_index()) && transfer::lag_entries(&report, id) == Some(0)
+            let report = self.node.view.raft_metrics();
+            report.last_log_index == Some(self.state.applied_index()) && lag_entries(&report, id) == Some(0)
         };
         wait_until("the follower has the whole log", has_caught_up).await;
     }
@@ -280,7 +289,7 @@ impl Cluster {
         for follower in followers {
             *follower.condition.room.lock() = Room::Reserve;
         }
-        let is_full = |it: &&Follower| self.node.peers.get(it.id).status().is_some_and(|status| status.is_full());
+        let is_full = |it: &&Follower| self.node.view.peers.get(it.id).status().is_some_and(|status| status.is_full());
         wait_until("the leader knows of the full disks", || followers.iter().all(is_full)).await;
     }
 }

@@ -2,7 +2,7 @@
 
 use std::pin::pin;
 
-use bazaar_protocol::{api::MemberChange, internal::RejoinRequest, query::OrderByNumber};
+use bazaar_protocol::{MonotonicTime, api::MemberChange, internal::RejoinRequest, query::OrderByNumber};
 use bazaar_runtime::{
     CallError,
     link::Dialer,
@@ -11,7 +11,12 @@ use bazaar_runtime::{
 use futures::poll;
 
 use super::*;
-use crate::network::messages::{LinkKind, PeerHello, PeerStatus};
+use crate::{
+    jobs::leases::shorten_wait,
+    leadership::{transfer::LAG_ENTRIES_MAX, view::PROMOTE_LAG_ENTRIES_MAX},
+    network::messages::{LinkKind, PeerHello, PeerStatus},
+    raft::types::StoredMembership,
+};
 
 pub(super) fn conflict(text: impl Into<String>) -> ApiError {
     ApiError::new(ErrorKind::MembershipConflict, text)
@@ -42,7 +47,7 @@ impl Cluster {
     }
 
     pub(super) async fn change(&self, change: MemberChange) -> Result<(), ApiError> {
-        despite_late_responses(async || self.node.change_members(change.clone()).await.map(drop)).await
+        despite_late_responses(async || self.replica.members.change_members(change.clone()).await.map(drop)).await
     }
 
     /// Replica 1 joins with this admin address and starts the next term. It stays active until the result is dropped.
@@ -50,26 +55,26 @@ impl Cluster {
         let node = &self.node;
         let next = Follower::start(RaftId::initial(1), listen().await, &self.config, &self.empty);
         let member = Member { peers: next.address.to_string(), admin: admin.to_owned(), ..Member::default() };
-        in_time(node.raft.add_learner(next.id, member, false)).await.unwrap();
+        in_time(node.view.raft.add_learner(next.id, member, false)).await.unwrap();
         self.wait_for_catch_up(next.id).await;
         self.change(MemberChange::Promote { id: 1 }).await.unwrap();
         let address = self.config.replica(LEADER).unwrap().peers.to_string();
         let mut dialer =
             Dialer::new(Connector::default(), tls::Identity::Replica(1), tls::Identity::Replica(LEADER), address);
-        let hello = PeerHello { from: next.id, to: node.raft_id, kind: LinkKind::Control };
+        let hello = PeerHello { from: next.id, to: node.view.raft_id(), kind: LinkKind::Control };
         let sign_of_life = dialer.dial(hello, Some(CLUSTER)).await.unwrap();
         let vote = Vote::new_committed(node.status().term + 1, next.id);
         let heartbeat = AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
-        in_time(node.raft.append_entries(heartbeat)).await.unwrap().unwrap();
-        wait_until("the replica follows", || node.status().leader == Some(1) && node.hears_leader()).await;
+        in_time(node.view.raft.append_entries(heartbeat)).await.unwrap().unwrap();
+        wait_until("the replica follows", || node.status().leader == Some(1) && node.view.hears_leader()).await;
         (next, sign_of_life)
     }
 
     /// Checks that `change` fails with exactly this error, and writes no log entry.
     pub(super) async fn refuses(&self, change: MemberChange, error: ApiError) {
-        let before = self.node.log.bounds();
+        let before = self.replica.log.bounds();
         assert_eq!(self.change(change).await, Err(error));
-        assert_eq!(self.node.log.bounds(), before);
+        assert_eq!(self.replica.log.bounds(), before);
     }
 }
 
@@ -78,7 +83,7 @@ async fn a_voter_is_not_removed_while_another_one_is_silent() {
     let cluster = Cluster::start(2).await;
     let silent = &cluster.followers[0];
     silent.respond_to(RespondsTo::Nothing);
-    let refused = cluster.node.change_members(MemberChange::Remove { id: 2 }).await.map(drop);
+    let refused = cluster.replica.members.change_members(MemberChange::Remove { id: 2 }).await.map(drop);
     let why = format!("replica 1 at {} is not responding", silent.address);
     assert_eq!(refused, Err(conflict(format!("only 1 of 2 voters would be healthy, which is not a majority; {why}"))));
     assert_eq!(cluster.voters(), [1, 2, LEADER].map(RaftId::initial));
@@ -112,10 +117,10 @@ async fn the_only_voter_stays_and_strangers_get_no_vote() {
     let none = conflict("only 0 of 1 voters would be healthy, which is not a majority");
     cluster.refuses(MemberChange::CheckStop { id: LEADER }, none).await;
     cluster.refuses(MemberChange::Promote { id: 4 }, conflict("replica 4 is not a member; add it first")).await;
-    let stranger = cluster.node.readmit(RejoinRequest::Confirm(4)).await.unwrap_err();
+    let stranger = cluster.replica.members.readmit(RejoinRequest::Confirm(4)).await.unwrap_err();
     assert!(stranger.message.starts_with("replica 4 is not a voter;"), "{stranger}");
 
-    let _other_change = cluster.node.changing_members.lock().await;
+    let _other_change = cluster.replica.members.changing.lock().await;
     let in_progress = busy("another membership change is in progress; try again when it is done");
     cluster.refuses(MemberChange::Remove { id: 4 }, in_progress).await;
 }
@@ -150,13 +155,13 @@ async fn a_replica_that_lags_gets_neither_a_vote_nor_the_leadership() {
     cluster.wait_for_catch_up(voter.id).await;
     voter.respond_to(RespondsTo::Heartbeats);
     learner.respond_to(RespondsTo::Heartbeats);
-    let lag = members::PROMOTE_LAG_ENTRIES_MAX.max(transfer::LAG_ENTRIES_MAX) + 1;
+    let lag = PROMOTE_LAG_ENTRIES_MAX.max(LAG_ENTRIES_MAX) + 1;
     cluster.write_entries(lag).await;
     cluster.wait_for_catch_up(cluster.followers[1].id).await;
 
     let lacks = busy(format!("replica 3 is {lag} log entries behind; try again when it has caught up"));
     cluster.refuses(MemberChange::Promote { id: 3 }, lacks).await;
-    let transfer = despite_late_responses(async || cluster.node.transfer_to(voter.id, "a test").await).await;
+    let transfer = despite_late_responses(async || cluster.node.transfers.transfer_to(voter.id, "a test").await).await;
     let text = "replica 1 lags too far behind to take over; try again when it has caught up";
     assert_eq!(transfer, Err(ApiError::new(ErrorKind::TransferFailed, text)));
 }
@@ -172,7 +177,7 @@ async fn a_read_waits_until_a_majority_has_acknowledged_a_new_heartbeat() {
     assert!(poll!(read.as_mut()).is_pending());
     let minority_responds = async {
         for id in [cluster.followers[0].id, learner.id] {
-            assert!(node.responds_within(WAIT_MAX, id).await);
+            assert!(node.view.responds_within(WAIT_MAX, id).await);
         }
     };
     tokio::select! {
@@ -190,11 +195,11 @@ async fn a_corrupt_replica_is_readmitted_only_after_a_majority_has_confirmed_the
     let cluster = Cluster::start(4).await;
     let node = &cluster.node;
     cluster.followers[1..].iter().for_each(|follower| follower.respond_to(RespondsTo::Nothing));
-    let mut reply = pin!(node.readmit(RejoinRequest::Confirm(4)));
+    let mut reply = pin!(cluster.replica.members.readmit(RejoinRequest::Confirm(4)));
     tokio::select! {
         biased;
         early = &mut reply => panic!("only two of five voters have confirmed the leader: {early:?}"),
-        has_responded = node.responds_within(WAIT_MAX, cluster.followers[0].id) => assert!(has_responded),
+        has_responded = node.view.responds_within(WAIT_MAX, cluster.followers[0].id) => assert!(has_responded),
     }
     cluster.followers[1].respond_to(RespondsTo::All);
     assert_eq!(reply.await.unwrap().cluster_id, CLUSTER);
@@ -264,7 +269,7 @@ async fn writes_stop_only_when_full_disks_prevent_a_quorum() {
     use Room::{Enough, Exhausted, Reserve};
     let cluster = Cluster::start(2).await;
     let node = &cluster.node;
-    let peers = [1, 2].map(|id| node.peers.get(RaftId::initial(id)));
+    let peers = [1, 2].map(|id| node.view.peers.get(RaftId::initial(id)));
     wait_until("both report", || peers.iter().all(|peer| peer.status().is_some())).await;
     let status = peers[0].status().unwrap();
     // No other task runs during this loop, so nothing overwrites these disk reports. `None` means the follower is down.
@@ -278,11 +283,15 @@ async fn writes_stop_only_when_full_disks_prevent_a_quorum() {
         (Enough, [Some(Exhausted), Some(Exhausted)], true, true),
         (Exhausted, [Some(Enough), Some(Enough)], true, true),
     ] {
-        *node.condition.room.lock() = own;
+        *cluster.replica.condition.room.lock() = own;
         for (peer, room) in peers.iter().zip(others) {
             peer.state().status = room.map(|room| (PeerStatus { room, ..status.clone() }, Instant::now()));
         }
-        assert_eq!((node.lacks_space(), node.is_exhausted()), (lacks_space, is_exhausted), "{own:?}, {others:?}");
+        assert_eq!(
+            (node.view.lacks_space(), node.view.is_exhausted()),
+            (lacks_space, is_exhausted),
+            "{own:?}, {others:?}"
+        );
     }
 }
 
@@ -292,20 +301,20 @@ async fn a_lease_ends_with_the_promises_of_a_majority_in_its_own_term() {
     let cluster = Cluster::start(4).await;
     let node = &cluster.node;
     let term = node.status().term;
-    let clock = node.peers.clock;
+    let clock = node.view.peers.clock;
     for follower in &cluster.followers {
-        assert!(node.responds_within(WAIT_MAX, follower.id).await);
+        assert!(node.view.responds_within(WAIT_MAX, follower.id).await);
     }
     let (loyal, silent) = cluster.followers.split_first().unwrap();
     silent.iter().for_each(|follower| follower.respond_to(RespondsTo::Nothing));
     // From now on, only the leader and one follower promise more. The longer this takes, the greater the difference.
     tokio::time::sleep(Duration::from_millis(50)).await;
-    assert!(node.responds_within(WAIT_MAX, loyal.id).await);
+    assert!(node.view.responds_within(WAIT_MAX, loyal.id).await);
 
-    let acknowledged = |follower: &Follower, term| node.peers.get(follower.id).state().acknowledged(term);
+    let acknowledged = |follower: &Follower, term| node.view.peers.get(follower.id).state().acknowledged(term);
     let promised = silent.iter().map(|follower| acknowledged(follower, term).unwrap().lease_end).max().unwrap();
     let now = clock.now();
-    let granted = node.grant(now).map_or(Duration::ZERO, |grant| grant.duration);
+    let granted = grant(node, now).map_or(Duration::ZERO, |grant| grant.duration);
     assert!(granted <= clock.at(promised).since(now), "{granted:?} is more than was promised");
     assert!(acknowledged(loyal, term + 1).is_none(), "a promise counts in a later term");
 }
@@ -318,14 +327,14 @@ async fn only_a_majority_of_voters_from_before_its_term_shortens_the_wait_of_a_n
     let term = node.status().term;
     // The leader itself has promised nothing. No other task runs from here on, and no other voter has responded.
     let brief = bazaar_protocol::config::LeaseConfig { ttl_ms: 0, ..cluster.config.leases };
-    *node.peers.promises.lock() = crate::network::Promises::new(brief, MonotonicTime::ZERO);
+    *node.view.peers.promises.lock() = crate::network::Promises::new(brief, MonotonicTime::ZERO);
     let in_own_term = cluster.state.last_applied();
     for (changed, voters, is_over) in
         [(None, &[1, 2, LEADER][..], false), (in_own_term, &[LEADER], false), (None, &[LEADER], true)]
     {
         let ids = voters.iter().copied().map(RaftId::initial).collect();
         let members = StoredMembership::new(changed, openraft::Membership::new_with_defaults(vec![ids], []));
-        lease_times::shorten_wait(node, &members, term);
+        shorten_wait(&node.view, &node.gate, &members, term);
         assert_eq!(node.gate.has_outlasted_predecessors(term), is_over, "{voters:?} since {changed:?}");
     }
 }
@@ -336,7 +345,7 @@ async fn a_leader_that_gets_too_little_cpu_time_reports_it() {
     wait_until("the health report shows the lag", || {
         // The test shares the replica's only thread.
         std::thread::sleep(Duration::from_millis(300));
-        cluster.node.health().timer_lag_ms >= 100
+        cluster.replica.health().timer_lag_ms >= 100
     })
     .await;
 }

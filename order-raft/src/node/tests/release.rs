@@ -2,7 +2,10 @@
 
 use std::pin::pin;
 
-use bazaar_protocol::query::{FindOrders, OrderByNumber};
+use bazaar_protocol::{
+    MonotonicTime,
+    query::{FindOrders, OrderByNumber},
+};
 use bazaar_shop::{
     Outcome, Rejection,
     operation::{Actor, BasketAction, BasketRequest, NewBasket, Return},
@@ -119,7 +122,7 @@ async fn a_retry_waits_for_the_release_if_the_end_of_a_hold_beside_it_finds_no_r
     for follower in &cluster.followers {
         *follower.condition.room.lock() = Room::Exhausted;
     }
-    wait_until("the leader knows that no room is left", || cluster.node.is_exhausted()).await;
+    wait_until("the leader knows that no room is left", || cluster.node.view.is_exhausted()).await;
     let response = cluster.waits_for(log_index, cluster.node.submit(vec![cancel(), buy("first")])).await;
     assert_eq!(
         response,
@@ -153,7 +156,7 @@ async fn a_read_waits_for_the_release_of_an_entry_that_overtakes_it() {
         let mut response = pin!(cluster.node.read(&reads));
         // The read takes its read index now, then is suspended until the next poll.
         assert!(poll!(response.as_mut()).is_pending());
-        cluster.node.raft.with_raft_state(|_| ()).await.unwrap();
+        cluster.node.view.raft.with_raft_state(|_| ()).await.unwrap();
         let index = cluster.write(vec![buy(number)]).await.log_index;
         let results = cluster.waits_for(index, response).await.unwrap();
         assert_eq!(results, Vec::from_iter(reads.iter().map(|read| cluster.state.read(read).unwrap().0)));
@@ -192,19 +195,19 @@ async fn a_lease_is_promised_and_recorded_before_the_catalog_gets_it() {
     let cluster = Cluster::start(0).await;
     let node = &cluster.node;
     let term = node.status().term;
-    let clock = node.peers.clock;
+    let clock = node.view.peers.clock;
     // Forget the leases of earlier processes and leaders, so that only the new one counts.
     let brief = bazaar_protocol::config::LeaseConfig { ttl_ms: 0, ..cluster.config.leases };
-    *node.peers.promises.lock() = crate::network::Promises::new(brief, MonotonicTime::ZERO);
+    *node.view.peers.promises.lock() = crate::network::Promises::new(brief, MonotonicTime::ZERO);
     node.gate.earlier_leases_end(term, MonotonicTime::ZERO);
     let floor = cluster.write(vec![buy(1)]).await.log_index;
     assert_eq!(node.gate.released(), floor);
 
     let granted_at = clock.now();
-    let grant = node.grant(granted_at).unwrap();
-    assert_eq!(grant.floor, floor);
+    let lease = grant(node, granted_at).unwrap();
+    assert_eq!(lease.floor, floor);
     cluster.write(vec![buy(2)]).await;
     assert_eq!(node.gate.released(), floor, "the lease holds back later entries");
-    assert!(node.peers.promises.lock().remaining_before(term + 1, granted_at) >= grant.duration);
-    assert_eq!(node.grant(clock.now()), None, "the next leader has been told when the leases end");
+    assert!(node.view.peers.promises.lock().remaining_before(term + 1, granted_at) >= lease.duration);
+    assert_eq!(grant(node, clock.now()), None, "the next leader has been told when the leases end");
 }

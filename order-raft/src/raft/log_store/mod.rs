@@ -3,7 +3,8 @@
 //! A write is readable immediately. A flusher thread makes many writes durable with one fsync. Votes and entries are
 //! acknowledged only after their fsync, and the first failed write, fsync or read terminates the process (see
 //! [`LogStore::open`]). A sync mark beside the database shows on the next start whether anything durable was lost. The
-//! [parent module](super) follows an entry through these steps, and lists the invariants. Start with `append`.
+//! [parent module](super) follows an entry through these steps, and lists the invariants. openraft calls this module
+//! through [`crate::adapters::log_storage`], so start there.
 
 mod alignment;
 mod database;
@@ -29,10 +30,6 @@ use std::{
 };
 
 use bazaar_protocol::status::events::EventDetails;
-use openraft::{
-    RaftLogReader,
-    storage::{IOFlushed, LogState, RaftLogStorage},
-};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, oneshot};
@@ -49,7 +46,7 @@ use crate::raft::{
     events::OnEvent,
     fault::Fault,
     formats::HasFormat,
-    types::{Entry, LogId, RaftId, TypeConfig, Vote},
+    types::{Entry, LogId, RaftId, Vote},
 };
 
 /// Limit on the encoded entries in a message to a follower and in one step of apply. A single larger entry is allowed.
@@ -217,7 +214,7 @@ impl LogStore {
 
     /// Durably lowers the sync mark to `last`, if it is beyond that. Call this before a write that shortens the log;
     /// otherwise a crash after the write would leave a log that ends before its mark, which looks like corruption.
-    async fn lower_mark(&self, last: Option<LogId>) -> io::Result<()> {
+    pub(crate) async fn lower_mark(&self, last: Option<LogId>) -> io::Result<()> {
         let mark = self.state.lock().mark;
         let lowered = SyncMark { last, ..mark };
         if mark.missing_from(&lowered).is_none() {
@@ -261,8 +258,8 @@ impl LogStore {
         self.read_disk(&(start..end), MESSAGE_ENTRIES_BYTES_MAX)
     }
 
-    /// Waits until the log has entries after the index `after` in memory, and returns about 1 MiB of them. They need not
-    /// be durable yet. Only one task may wait here.
+    /// Waits until the log has entries after the index `after` in memory, and returns about 1 MiB of them. They need
+    /// not be durable yet. Only one task may wait here.
     pub(crate) async fn appended_after(&self, after: u64) -> Vec<Entry> {
         loop {
             match self.read_memory(&(after + 1..), MESSAGE_ENTRIES_BYTES_MAX) {
@@ -272,8 +269,9 @@ impl LogStore {
         }
     }
 
-    /// Reads about 1 MiB of entries from the disk, from the index `start` on, which verifies their checksums. Returns the
-    /// index at which to continue; `None` at the end. Raft does not need these entries now, so an error is not fatal.
+    /// Reads about 1 MiB of entries from the disk, from the index `start` on, which verifies their checksums. Returns
+    /// the index at which to continue; `None` at the end. Raft does not need these entries now, so an error is not
+    /// fatal.
     pub(crate) fn scrub(&self, start: u64) -> io::Result<Option<u64>> {
         let entries = self.read_unchecked(&(start..), MESSAGE_ENTRIES_BYTES_MAX)?;
         Ok(entries.last().map(|entry| entry.log_id.index + 1))
@@ -287,11 +285,134 @@ impl LogStore {
     /// Waits until all earlier writes are durable.
     pub(crate) async fn flushed(&self) -> io::Result<()> {
         let (sender, receiver) = oneshot::channel();
-        self.flusher.submit(Box::new(move |result| {
+        self.after_flush(move |result| {
             // Fails if the caller is no longer waiting.
             let _ = sender.send(result);
-        }));
+        });
         receiver.await.unwrap_or_else(|_| Err(io::Error::other("the Raft log flusher thread has stopped")))
+    }
+
+    /// Calls `done` when all earlier writes are durable.
+    pub(crate) fn after_flush(&self, done: impl FnOnce(io::Result<()>) + Send + 'static) {
+        self.flusher.submit(Box::new(done));
+    }
+
+    /// The stored vote. A failed read is fatal.
+    pub(crate) fn vote(&self) -> io::Result<Option<Vote>> {
+        self.db.meta_record(VOTE).map_err(|error| self.fatal.report(error.into()))
+    }
+
+    /// Writes the vote, without syncing.
+    pub(crate) fn write_vote(&self, vote: &Vote) -> io::Result<()> {
+        self.put_meta(VOTE, vote)?;
+        self.state.lock().mark.term = vote.leader_id.term;
+        Ok(())
+    }
+
+    /// The last entry known to be committed: the pending one in memory, or else the stored one.
+    pub(crate) fn committed(&self) -> io::Result<Option<LogId>> {
+        let unwritten = self.state.lock().committed;
+        let stored =
+            self.db.meta_record::<Option<LogId>>(COMMITTED).map_err(|error| self.fatal.report(error.into()))?;
+        Ok(unwritten.or(stored.flatten()))
+    }
+
+    /// Remembers the last committed entry. It is written with the next append, or when the log closes.
+    pub(crate) fn note_committed(&self, committed: Option<LogId>) -> io::Result<()> {
+        self.fatal.check()?;
+        self.state.lock().committed = committed;
+        Ok(())
+    }
+
+    /// Adds `entries` to the end of the log, without syncing. They can be read immediately.
+    pub(crate) fn write_entries(&self, entries: impl IntoIterator<Item = Entry>) -> io::Result<()> {
+        let started = Instant::now();
+        let mut changes = LogBatch::default();
+        let mut expected = {
+            let mut state = self.state.lock();
+            state.take_committed(&self.db, &mut changes);
+            state.bounds.next()
+        };
+        let mut sized = Vec::new();
+        for entry in entries {
+            let index = entry.log_id.index;
+            // Raft truncates before it replaces entries. A gap or an overwrite would break Log Matching (section 5.3).
+            if let Some(expected) = expected
+                && expected != index
+            {
+                // That is a bug in the caller, and says nothing about the files.
+                return Err(io::Error::other(format!("entry {expected} must be appended next, not entry {index}")));
+            }
+            expected = Some(index + 1);
+            sized.push((self.db.put_entry(&mut changes, &entry), entry));
+        }
+        self.write(changes)?;
+        let mut state = self.state.lock();
+        for (bytes, entry) in sized {
+            state.bounds.first.get_or_insert(entry.log_id.index);
+            state.bounds.last = Some(entry.log_id);
+            state.mark.last = Some(entry.log_id);
+            state.recent.push(entry, bytes);
+        }
+        state.bounds.assert_consistent();
+        drop(state);
+        crate::metrics::LOG_APPEND_SECONDS.histogram().record(started.elapsed());
+        self.appended.notify_one();
+        Ok(())
+    }
+
+    /// Deletes the entries from `start` to `last`, which is the end of the log, without syncing. `last_kept` is the
+    /// entry before them. The sync mark must not be beyond that.
+    pub(crate) fn delete_tail(&self, start: u64, last: u64, last_kept: Option<LogId>) -> io::Result<()> {
+        {
+            let mut state = self.state.lock();
+            let mut changes = LogBatch::default();
+            self.db.delete_entries(&mut changes, start, last + 1);
+            self.write(changes)?;
+            state.recent.truncate_from(start);
+            if Some(start) == state.bounds.first {
+                state.bounds.first = None;
+                state.bounds.last = None;
+            } else {
+                state.bounds.last = last_kept;
+            }
+            state.bounds.assert_consistent();
+        }
+        if let Some(on_event) = &self.on_event {
+            let term = self.state.lock().mark.term;
+            on_event(term, EventDetails::Truncated { first: start, last });
+        }
+        Ok(())
+    }
+
+    /// Deletes the entries up to and including `purged`, without syncing. If that empties the log, `purged` becomes its
+    /// end and its next sync mark, so the current mark must not be beyond that.
+    pub(crate) fn delete_through(&self, purged: LogId) -> io::Result<()> {
+        let bounds = self.bounds();
+        let mut state = self.state.lock();
+        let mut changes = LogBatch::default();
+        self.db.put_meta(&mut changes, PURGED, &purged);
+        if let Some(first) = bounds.first
+            && first <= purged.index
+        {
+            self.db.delete_entries(&mut changes, first, purged.index + 1);
+        }
+        self.write(changes)?;
+        state.recent.purge_through(purged.index);
+        state.bounds.purged = Some(purged);
+        if bounds.last.is_some_and(|last| last.index > purged.index) {
+            // The usual compaction: the log continues after the snapshot (Raft paper, section 7).
+            state.bounds.first = bounds.first.max(Some(purged.index + 1));
+        } else {
+            // The snapshot covers the whole log. Its last entry now stands for the end of the log in elections.
+            state.bounds.first = None;
+            state.bounds.last = None;
+            state.mark.last = Some(purged);
+        }
+        state.bounds.assert_consistent();
+        drop(state);
+        self.delete_purged_files(purged.index);
+        Ok(())
     }
 
     /// Writes a record such as the vote. The record is durable after the next flush.
@@ -311,7 +432,7 @@ impl LogStore {
 
     /// The entries of `range`: as many as fit into `bytes_max`, but at least one. Reads from memory if the whole range
     /// is there, otherwise from the disk on a blocking thread.
-    async fn read<R>(&self, range: R, bytes_max: usize) -> io::Result<Vec<Entry>>
+    pub(crate) async fn read<R>(&self, range: R, bytes_max: usize) -> io::Result<Vec<Entry>>
     where
         R: RangeBounds<u64> + Send + 'static,
     {
@@ -414,179 +535,5 @@ fn check_complete(db: &Database) -> io::Result<SyncMark> {
 impl Debug for LogStore {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("LogStore").field("bounds", &self.bounds()).finish_non_exhaustive()
-    }
-}
-
-/// Copies the bounds of `range`, so that they can be moved to another thread.
-fn owned<R: RangeBounds<u64>>(range: &R) -> (Bound<u64>, Bound<u64>) {
-    (range.start_bound().cloned(), range.end_bound().cloned())
-}
-
-impl RaftLogReader<TypeConfig> for LogStore {
-    async fn try_get_log_entries<R>(&mut self, range: R) -> Result<Vec<Entry>, io::Error>
-    where
-        R: RangeBounds<u64> + Clone + Debug + Send,
-    {
-        self.read(owned(&range), usize::MAX).await
-    }
-
-    /// Reads the first entries of `[start, end)`: as many as fit into one message to a follower, but at least one.
-    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
-        self.read(start..end, MESSAGE_ENTRIES_BYTES_MAX).await
-    }
-
-    async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
-        self.db.meta_record(VOTE).map_err(|error| self.fatal.report(error.into()))
-    }
-}
-
-impl RaftLogStorage<TypeConfig> for LogStore {
-    type LogReader = Self;
-
-    async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, io::Error> {
-        let bounds = self.bounds();
-        Ok(LogState { last_purged_log_id: bounds.purged, last_log_id: bounds.last.or(bounds.purged) })
-    }
-
-    async fn get_log_reader(&mut self) -> Self {
-        self.clone()
-    }
-
-    async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
-        // The vote must be durable before Raft replies (Raft paper, figure 2). A replica that forgot it could vote
-        // twice in one term, and so elect two leaders.
-        self.put_meta(VOTE, vote)?;
-        self.state.lock().mark.term = vote.leader_id.term;
-        self.flushed().await
-    }
-
-    async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
-        self.fatal.check()?;
-        // This needs no separate write: the commit index may be lost, because the leader resends it (figure 2). Storing
-        // it only lets a restarted replica apply entries before it hears from a leader.
-        self.state.lock().committed = committed;
-        Ok(())
-    }
-
-    /// The last entry known to be committed: the pending one in memory, or else the stored one.
-    async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
-        let unwritten = self.state.lock().committed;
-        let stored =
-            self.db.meta_record::<Option<LogId>>(COMMITTED).map_err(|error| self.fatal.report(error.into()))?;
-        Ok(unwritten.or(stored.flatten()))
-    }
-
-    /// Adds `entries` to the end of the log, and returns before they are durable. `callback` is called after the fsync.
-    async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> Result<(), io::Error>
-    where
-        I: IntoIterator<Item = Entry> + Send,
-        I::IntoIter: Send,
-    {
-        let started = Instant::now();
-        let mut changes = LogBatch::default();
-        let mut expected = {
-            let mut state = self.state.lock();
-            state.take_committed(&self.db, &mut changes);
-            state.bounds.next()
-        };
-        let mut sized = Vec::new();
-        for entry in entries {
-            let index = entry.log_id.index;
-            // Raft truncates before it replaces entries. A gap or an overwrite would break Log Matching (section 5.3).
-            if let Some(expected) = expected
-                && expected != index
-            {
-                // That is a bug in the caller, and says nothing about the files.
-                return Err(io::Error::other(format!("entry {expected} must be appended next, not entry {index}")));
-            }
-            expected = Some(index + 1);
-            sized.push((self.db.put_entry(&mut changes, &entry), entry));
-        }
-        self.write(changes)?;
-        let mut state = self.state.lock();
-        for (bytes, entry) in sized {
-            state.bounds.first.get_or_insert(entry.log_id.index);
-            state.bounds.last = Some(entry.log_id);
-            state.mark.last = Some(entry.log_id);
-            state.recent.push(entry, bytes);
-        }
-        state.bounds.assert_consistent();
-        drop(state);
-        crate::metrics::LOG_APPEND_SECONDS.histogram().record(started.elapsed());
-        // Raft counts the entries as stored only at the callback. They are readable already, so a leader sends them to
-        // its followers while its own disk syncs (Raft dissertation, section 10.2.1).
-        self.flusher.submit(Box::new(move |result| callback.io_completed(result)));
-        self.appended.notify_one();
-        Ok(())
-    }
-
-    /// Removes the entries after `last_kept`; `None` removes all. They conflict with the leader's log, so they were
-    /// never committed (Raft paper, section 5.3).
-    async fn truncate_after(&mut self, last_kept: Option<LogId>) -> Result<(), io::Error> {
-        let start = last_kept.map_or(0, |id| id.index + 1);
-        let LogBounds { first: Some(first), last: Some(last), purged } = self.bounds() else { return Ok(()) };
-        if start > last.index {
-            return Ok(());
-        }
-        self.lower_mark(last_kept.max(purged)).await?;
-        {
-            let mut state = self.state.lock();
-            let mut changes = LogBatch::default();
-            self.db.delete_entries(&mut changes, start.max(first), last.index + 1);
-            self.write(changes)?;
-            state.recent.truncate_from(start);
-            if start <= first {
-                state.bounds.first = None;
-                state.bounds.last = None;
-            } else {
-                state.bounds.last = last_kept;
-            }
-            state.bounds.assert_consistent();
-        }
-        if let Some(on_event) = &self.on_event {
-            let term = self.state.lock().mark.term;
-            on_event(term, EventDetails::Truncated { first: start.max(first), last: last.index });
-        }
-        // Make the truncation durable now, because a snapshot may be installed next. If a crash brought the old entries
-        // back, they would contradict that snapshot, and Raft would not start.
-        self.flushed().await
-    }
-
-    /// Removes the entries up to and including `purged`, which may be after the end of the log if a snapshot was
-    /// installed.
-    async fn purge(&mut self, purged: LogId) -> Result<(), io::Error> {
-        let bounds = self.bounds();
-        if bounds.purged.is_some_and(|before| before.index >= purged.index) {
-            return Ok(());
-        }
-        if bounds.last.is_some_and(|last| last.index <= purged.index && last > purged) {
-            // A snapshot replaces uncommitted entries of a later term, so the log's last id decreases. Lower the sync
-            // mark first, or a crash after the purge would leave a log that ends before its mark.
-            self.lower_mark(bounds.purged).await?;
-        }
-        let mut state = self.state.lock();
-        let mut changes = LogBatch::default();
-        self.db.put_meta(&mut changes, PURGED, &purged);
-        if let Some(first) = bounds.first
-            && first <= purged.index
-        {
-            self.db.delete_entries(&mut changes, first, purged.index + 1);
-        }
-        self.write(changes)?;
-        state.recent.purge_through(purged.index);
-        state.bounds.purged = Some(purged);
-        if bounds.last.is_some_and(|last| last.index > purged.index) {
-            // The usual compaction: the log continues after the snapshot (Raft paper, section 7).
-            state.bounds.first = bounds.first.max(Some(purged.index + 1));
-        } else {
-            // The snapshot covers the whole log. Its last entry now stands for the end of the log in elections.
-            state.bounds.first = None;
-            state.bounds.last = None;
-            state.mark.last = Some(purged);
-        }
-        state.bounds.assert_consistent();
-        drop(state);
-        self.delete_purged_files(purged.index);
-        Ok(())
     }
 }

@@ -9,8 +9,8 @@ use bazaar_shop::{
 };
 
 use super::{shop::Shop, *};
+use crate::adapters::state_machine::{APPLY_ENTRIES_MAX, StateMachine};
 use crate::state_machine::{
-    adapter::APPLY_ENTRIES_MAX,
     families::ORDERS,
     index::{LAG_ORDERS_MAX, Listed, ROW_ORDERS_MAX, SEARCHED_ORDERS_MAX, STEP_ORDERS_MAX},
     reads::QUERY_CHANGES_MAX,
@@ -237,7 +237,7 @@ async fn more_entries_than_one_batch_are_all_applied_in_order() {
     let last = 2 + 2 * DIGEST_EVERY_ORDERS.max(APPLY_ENTRIES_MAX as u64);
     let command = |index: u64| Command::new(vec![trade(&index.to_string(), "A", [Buy, Sell][index as usize % 2], 1)]);
     let entries = (2..=last).map(|index| Ok((entry(index, &command(index)), None)));
-    adapter::StateMachine::new(Arc::clone(&state)).apply(futures::stream::iter(entries)).await.unwrap();
+    StateMachine::new(Arc::clone(&state)).apply(futures::stream::iter(entries)).await.unwrap();
     let orders = state.flush_db().unwrap().orders_after(0, usize::MAX).unwrap();
     assert_eq!(Vec::from_iter(orders.iter().map(|order| order.log_index)), Vec::from_iter(2..=last));
     check_consistency(&state);

@@ -290,8 +290,9 @@ mod openraft_suite {
     };
 
     use crate::{
+        adapters::state_machine::StateMachine,
         raft::{log_store::LogStore, types::TypeConfig},
-        state_machine::{ReplicatedState, adapter::StateMachine},
+        state_machine::ReplicatedState,
     };
 
     struct Builder;
@@ -323,8 +324,8 @@ fn replicas_differ_unless_one_has_a_prefix_of_the_others_orders() {
     };
     // A buy of 999 is rejected.
     let own = with_buys(&[1, 2, 999]);
-    let differs = |other: &Summary| {
-        crate::state_machine::comparison::differs(&own.0.summary(), &own.0.flush_db().unwrap(), other).unwrap()
+    let contradicts = |other: &Summary| {
+        crate::state_machine::comparison::contradicts(&own.0.summary(), &own.0.flush_db().unwrap(), other).unwrap()
     };
     for (quantities, expected) in [
         (&[][..], Some(false)),
@@ -335,11 +336,11 @@ fn replicas_differ_unless_one_has_a_prefix_of_the_others_orders() {
         (&[1, 999], Some(true)),
         (&[1, 2, 3], Some(true)),
     ] {
-        assert_eq!(differs(&with_buys(quantities).0.summary()), expected, "{quantities:?}");
+        assert_eq!(contradicts(&with_buys(quantities).0.summary()), expected, "{quantities:?}");
     }
     let mut later_term = with_buys(&[1]).0.summary();
     later_term.position.last_applied = Some(crate::raft::log_store::test_entries::log_id(2, 2));
-    assert_eq!(differs(&later_term), Some(true));
+    assert_eq!(contradicts(&later_term), Some(true));
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! On-disk state tests: snapshots, checkpoints, crashes and corruption.
 
 use super::*;
+use crate::adapters::state_machine::StateMachine;
 
 /// Checks a fault's kind, and that its message contains `reason`.
 #[track_caller]
@@ -39,7 +40,7 @@ async fn a_failed_snapshot_is_retried_until_it_succeeds() {
     apply(&state, 1, &listed());
     let obstacle = directory.path().join("snapshots/draft");
     std::fs::write(&obstacle, "").unwrap();
-    let mut builder = adapter::StateMachine::new(Arc::clone(&state));
+    let mut builder = StateMachine::new(Arc::clone(&state));
     let building = tokio::spawn(async move { builder.build_snapshot().await.unwrap().meta.last_log_id });
     while state.snapshot_problem().is_none() {
         assert!(!building.is_finished());
@@ -54,12 +55,12 @@ async fn a_failed_snapshot_is_retried_until_it_succeeds() {
 async fn a_restart_continues_from_an_installed_snapshot_without_a_checkpoint() {
     let (_directory, state) = open();
     apply(&state, 1, &listed());
-    let sent = adapter::StateMachine::new(state).build_snapshot().await.unwrap();
+    let sent = StateMachine::new(state).build_snapshot().await.unwrap();
     let (directory, other) = open();
     let received = SnapshotDir { path: directory.path().join("received") };
     copy_directory(&sent.snapshot.path, &received.path);
     std::fs::write(directory.path().join("snapshots/draft"), "").unwrap();
-    let mut machine = adapter::StateMachine::new(Arc::clone(&other));
+    let mut machine = StateMachine::new(Arc::clone(&other));
     let error = machine.install_snapshot(&sent.meta, received).await.unwrap_err();
     let fault = other.failed().await;
     assert_eq!(Fault::from(error), fault);

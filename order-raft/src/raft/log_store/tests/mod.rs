@@ -4,13 +4,18 @@ mod write_order;
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use openraft::type_config::TypeConfigExt;
+use openraft::{
+    RaftLogReader,
+    storage::{IOFlushed, RaftLogStorage},
+    type_config::TypeConfigExt,
+};
 use tempfile::TempDir;
 
 use super::{
     test_entries::{blank, indexes, log_id, normal},
     *,
 };
+use crate::raft::types::TypeConfig;
 
 fn path(directory: &TempDir) -> std::path::PathBuf {
     directory.path().join("raft")

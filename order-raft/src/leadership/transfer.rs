@@ -3,6 +3,7 @@
 use std::{
     cmp::Reverse,
     collections::BTreeSet,
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -10,17 +11,22 @@ use bazaar_protocol::{ApiError, ErrorKind, ReplicaId, status::events::EventDetai
 use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
 
-use super::Node;
+use super::{
+    frontends::Frontends,
+    view::{ClusterView, lag_entries},
+};
 use crate::{
     network::messages::{LinkKind, ToPeer},
     raft::{
+        events::Events,
+        log_store::LogStore,
         status::established_leader,
         types::{RaftId, RaftMetrics},
     },
 };
 
 /// A follower that lags by more entries than this cannot take over.
-pub(super) const LAG_ENTRIES_MAX: u64 = 1_000;
+pub(crate) const LAG_ENTRIES_MAX: u64 = 1_000;
 /// How long the successor may take to receive the rest of the log. This timeout and the two below are extended to allow
 /// for network latency and the successor's disk.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(300);
@@ -32,12 +38,12 @@ const TAKE_OVER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The leadership transfer in progress: its successor, and the term that it ends. The leader accepts no trades or reads
 /// for the rest of that term.
 #[derive(Debug, Default)]
-pub(super) struct TransferState(Mutex<Option<(ReplicaId, u64)>>);
+pub(crate) struct TransferState(Mutex<Option<(ReplicaId, u64)>>);
 
 impl TransferState {
     /// The replica to which the leadership of `term` is being transferred, if any. Any election ends a transfer, even
     /// one that this replica wins.
-    pub(super) fn successor(&self, term: u64) -> Option<ReplicaId> {
+    pub(crate) fn successor(&self, term: u64) -> Option<ReplicaId> {
         self.0.lock().and_then(|(to, ends)| (ends == term).then_some(to))
     }
 
@@ -72,9 +78,9 @@ struct Successor {
 }
 
 impl Successor {
-    /// Whether a transfer to this follower leaves the cluster no worse off. Trades do not wait for a follower whose disk
-    /// is far slower than a quorum's, but during a transfer to it they would. It would also lose its election, because
-    /// the others' timers allow only for a quorum's disks.
+    /// Whether a transfer to this follower leaves the cluster no worse off. Trades do not wait for a follower whose
+    /// disk is far slower than a quorum's, but during a transfer to it they would. It would also lose its election,
+    /// because the others' timers allow only for a quorum's disks.
     fn is_fit(self, quorum_sync_time: Duration, election_timeout: Duration) -> bool {
         self.works && !self.is_corrupt && !is_far_slower(self.sync_time, quorum_sync_time, election_timeout)
     }
@@ -85,23 +91,32 @@ fn is_far_slower(time: Duration, other: Duration, election_timeout: Duration) ->
     time > 2 * other + election_timeout
 }
 
-impl Node {
+/// Carries out the leadership transfers of one replica, one at a time.
+pub struct Transfers {
+    pub(crate) view: Arc<ClusterView>,
+    pub(crate) log: LogStore,
+    pub(crate) frontends: Arc<Frontends>,
+    pub(crate) events: Arc<Events>,
+    pub(crate) running: TransferState,
+}
+
+impl Transfers {
     /// Transfers leadership, if this replica has it, to the follower with the longest log. A replica does this before
     /// it stops, so that clients need not wait for failure detection and an election.
     ///
     /// # Errors
     /// `transfer_failed`: no follower responds, or as [`Self::transfer_to`].
     pub async fn transfer_leadership(&self, why: &str) -> Result<(), ApiError> {
-        let report = self.raft_metrics();
+        let report = self.view.raft_metrics();
         if !report.state.is_leader() {
             return Ok(());
         }
         // Choose among the voters that have responded recently, because in an idle cluster even a dead follower has the
         // whole log. Prefer one that is fit to lead, because a corrupt one would transfer leadership straight back.
         // Then prefer the smallest lag, and then the highest id.
-        let followers = report.membership_config.voter_ids().filter(|id| *id != self.raft_id);
+        let followers = report.membership_config.voter_ids().filter(|id| *id != self.view.raft_id());
         let ranked: BTreeSet<_> = followers
-            .filter(|id| self.responded_recently(&report, *id))
+            .filter(|id| self.view.responded_recently(&report, *id))
             .filter_map(|id| Some((self.is_fit_to_lead(&report, id), Reverse(lag_entries(&report, id)?), id)))
             .collect();
         // The best candidate may have an undetected fault, such as a disk that has just become slow. Without a second
@@ -110,11 +125,14 @@ impl Node {
         for (_, _, to) in ranked.into_iter().rev().take(2) {
             let Err(error) = self.transfer_to(to, why).await else { return Ok(()) };
             // Here any successor will do.
-            if self.leader_after(report.current_term, &self.raft_metrics()).is_some_and(|id| id != self.raft_id) {
+            if self
+                .leader_after(report.current_term, &self.view.raft_metrics())
+                .is_some_and(|id| id != self.view.raft_id())
+            {
                 return Ok(());
             }
             first_error.get_or_insert(error);
-            if !self.raft_metrics().state.is_leader() {
+            if !self.view.raft_metrics().state.is_leader() {
                 break;
             }
         }
@@ -122,39 +140,39 @@ impl Node {
     }
 
     /// Whether a follower could take over.
-    pub(super) fn is_fit_to_lead(&self, report: &RaftMetrics, id: RaftId) -> bool {
+    pub(crate) fn is_fit_to_lead(&self, report: &RaftMetrics, id: RaftId) -> bool {
         let successor = Successor {
-            works: self.why_not_working(report, id).is_none(),
-            is_corrupt: self.peers.get(id).status().is_some_and(|status| status.is_corrupt),
+            works: self.view.why_not_working(report, id).is_none(),
+            is_corrupt: self.view.peers.get(id).status().is_some_and(|status| status.is_corrupt),
             sync_time: self.sync_time_of(id),
         };
-        successor.is_fit(*self.peers.quorum_sync_time.lock(), self.election_timeout())
+        successor.is_fit(*self.view.peers.quorum_sync_time.lock(), self.election_timeout())
     }
 
     /// A peer's fsync latency; zero if it is unknown.
     fn sync_time_of(&self, id: RaftId) -> Duration {
-        self.peers.get(id).status().map(|status| status.sync_time).unwrap_or_default()
+        self.view.peers.get(id).status().map(|status| status.sync_time).unwrap_or_default()
     }
 
     fn election_timeout(&self) -> Duration {
-        Duration::from_millis(self.config.raft.election_timeout_ms)
+        Duration::from_millis(self.view.config.raft.election_timeout_ms)
     }
 
     /// Tells the leader that this replica could take over. Called when a frontend reaches this replica but not the
     /// leader. The leader accepts if no frontend reaches it. Does nothing unless this replica is a voter that hears
     /// from its leader, and its disk is not far slower.
     pub fn offer_to_lead(&self) {
-        let report = self.raft_metrics();
-        let is_voter = report.membership_config.voter_ids().any(|voter| voter == self.raft_id);
+        let report = self.view.raft_metrics();
+        let is_voter = report.membership_config.voter_ids().any(|voter| voter == self.view.raft_id());
         let Some(leader) = report.current_leader else { return };
         let is_slow = is_far_slower(self.log.sync_time(), self.sync_time_of(leader), self.election_timeout());
-        if !is_voter || !self.hears_leader() || is_slow {
+        if !is_voter || !self.view.hears_leader() || is_slow {
             return;
         }
         // Mark the current leader as unreachable for frontends. Otherwise, after taking over, this replica might
         // transfer leadership straight back because the configuration prefers the highest id.
         self.frontends.note_unreachable(leader, Instant::now());
-        if let Some(link) = self.peers.get(leader).link(LinkKind::Control) {
+        if let Some(link) = self.view.peers.get(leader).link(LinkKind::Control) {
             link.offer(&ToPeer::OfferToLead);
         }
     }
@@ -168,47 +186,47 @@ impl Node {
     pub async fn transfer_to(&self, to: RaftId, why: &str) -> Result<(), ApiError> {
         let result = self.transfer(to, why).await;
         if let Err(error) = &result {
-            self.events.note(self.status().term, EventDetails::TransferFailed { reason: error.message.clone() });
+            self.events.note(self.view.status().term, EventDetails::TransferFailed { reason: error.message.clone() });
         }
         result
     }
 
     /// Asks the voter `to` to take over immediately, without the checks of [`Self::transfer_to`]. If that voter is
     /// behind or misses the message, the replicas hold an ordinary election.
-    pub(super) async fn resign_for(&self, to: RaftId, why: &str) {
-        self.events.note(self.status().term, EventDetails::Transferring { to: to.replica, reason: why.into() });
+    pub(crate) async fn resign_for(&self, to: RaftId, why: &str) {
+        self.events.note(self.view.status().term, EventDetails::Transferring { to: to.replica, reason: why.into() });
         // This fails only when Raft has stopped.
-        let _ = self.raft.trigger().transfer_leader(to).await;
+        let _ = self.view.raft.trigger().transfer_leader(to).await;
     }
 
     /// Transfers leadership to the voter `to`, following section 3.10 of the Raft dissertation: stop accepting
     /// requests, let the voter catch up, and tell it to start an election. `why` is the reason for the event log.
     async fn transfer(&self, to: RaftId, why: &str) -> Result<(), ApiError> {
         let failed = |why: &str| ApiError::new(ErrorKind::TransferFailed, format!("replica {} {why}", to.replica));
-        let report = self.raft_metrics();
+        let report = self.view.raft_metrics();
         let term = report.current_term;
         // These checks come first, while trades still flow. A transfer to a slow, dead or lagging voter would stop
         // trading until openraft's timer starts the next election.
         let time = self.sync_time_of(to);
-        if is_far_slower(time, *self.peers.quorum_sync_time.lock(), self.election_timeout()) {
+        if is_far_slower(time, *self.view.peers.quorum_sync_time.lock(), self.election_timeout()) {
             return Err(failed(&format!("cannot take over: its disk takes {} ms per fsync", time.as_millis())));
         }
         // Compute the timeouts now. The successor's disk may become slower, and trades must not wait longer for that.
         let [catch_up_limit, take_over_limit] =
-            [CATCH_UP_TIMEOUT, TAKE_OVER_TIMEOUT].map(|work| self.peers.get(to).timeout(work));
-        if !self.responds_within(RESPONSE_TIMEOUT, to).await {
-            return Err(ApiError::new(ErrorKind::TransferFailed, self.why_silent(&report, to)));
+            [CATCH_UP_TIMEOUT, TAKE_OVER_TIMEOUT].map(|work| self.view.peers.get(to).timeout(work));
+        if !self.view.responds_within(RESPONSE_TIMEOUT, to).await {
+            return Err(ApiError::new(ErrorKind::TransferFailed, self.view.why_silent(&report, to)));
         }
         if lag_entries(&report, to).is_none_or(|lag| lag > LAG_ENTRIES_MAX) {
             return Err(failed("lags too far behind to take over; try again when it has caught up"));
         }
         // The marker below applies only in `term`, so a transfer must not start in a later one.
-        if self.status().term != term {
+        if self.view.status().term != term {
             return Err(failed("cannot take over: an election took place in the meantime"));
         }
         // While the guard exists, `admit` rejects new requests. The log stops growing, so the successor can reach its
         // end.
-        let Some(_guard) = self.transfer.begin(to.replica, term) else {
+        let Some(_guard) = self.running.begin(to.replica, term) else {
             return Err(failed("cannot take over: another leadership transfer is in progress"));
         };
         self.events.note(term, EventDetails::Transferring { to: to.replica, reason: why.into() });
@@ -217,16 +235,16 @@ impl Node {
         if !self.wait_until(catch_up_limit, |report| is_over(report) || lag_entries(report, to) == Some(0)).await {
             return Err(failed("did not receive the rest of the log in time"));
         }
-        if !is_over(&self.raft_metrics()) {
+        if !is_over(&self.view.raft_metrics()) {
             // The successor starts an election immediately. Its log is as up to date as any, so the others can vote for
             // it.
-            let transferred = self.raft.trigger().transfer_leader(to).await;
+            let transferred = self.view.raft.trigger().transfer_leader(to).await;
             transferred.map_err(|error| ApiError::new(ErrorKind::Internal, error.to_string()))?;
         }
         // Wait for the next leader's first commit. A stopping replica closes its databases next, which would slow that
         // commit down.
         self.wait_until(take_over_limit, |report| self.leader_after(term, report).is_some()).await;
-        match self.leader_after(term, &self.raft_metrics()) {
+        match self.leader_after(term, &self.view.raft_metrics()) {
             Some(leader) if leader == to => Ok(()),
             Some(leader) => Err(failed(&format!("did not take over; replica {} was elected instead", leader.replica))),
             None => Err(failed(
@@ -240,7 +258,7 @@ impl Node {
         let own_view = established_leader(report).map(|leader| (report.current_term, leader));
         // Raft's view changes only after this replica has synced the new vote. A slow disk is a common reason for a
         // transfer, so also check the peers' statuses.
-        let claims = self.others().filter_map(|id| Some((self.peers.get(id).status()?.leads_term?, id)));
+        let claims = self.view.others().filter_map(|id| Some((self.view.peers.get(id).status()?.leads_term?, id)));
         let (newest, leader) = claims.chain(own_view).max()?;
         (newest > term).then_some(leader)
     }
@@ -248,11 +266,11 @@ impl Node {
     /// Waits until the condition `holds` is true of Raft's metrics and the peers' status. Returns false if `limit`
     /// elapses first, or if Raft stops.
     async fn wait_until(&self, limit: Duration, holds: impl Fn(&RaftMetrics) -> bool) -> bool {
-        let mut metrics = self.raft.metrics();
+        let mut metrics = self.view.raft.metrics();
         let waiting = async {
             loop {
-                let peer_changed = self.peers.changed.notified();
-                if holds(&self.raft_metrics()) {
+                let peer_changed = self.view.peers.changed.notified();
+                if holds(&self.view.raft_metrics()) {
                     return true;
                 }
                 tokio::select! {
@@ -265,46 +283,6 @@ impl Node {
         };
         tokio::time::timeout(limit, waiting).await.unwrap_or(false)
     }
-
-    /// Sends a new heartbeat, and returns whether `member` acknowledges it within `limit`, plus an allowance for the
-    /// member's network and disk. An earlier response is not enough, because the member may have failed since.
-    pub(crate) async fn responds_within(&self, limit: Duration, member: RaftId) -> bool {
-        let asked = Instant::now();
-        if member == self.raft_id {
-            return true;
-        }
-        self.send_heartbeats().await;
-        let peer = self.peers.get(member);
-        let term = self.status().term;
-        // A delayed reply to an earlier message does not count.
-        let responded = || peer.state().acknowledged(term).is_some_and(|ack| ack.sent >= asked);
-        self.wait_acknowledged(peer.timeout(limit), responded).await
-    }
-
-    /// Explains to an operator why `member` does not respond to the leader: the last connection error, or else a
-    /// generic message. Both include the member's address.
-    pub(crate) fn why_silent(&self, report: &RaftMetrics, member: RaftId) -> String {
-        let address = || self.addresses(report, member).map(|member| member.peers.clone());
-        self.peers.failure(member).unwrap_or_else(|| {
-            format!("replica {} at {} is not responding", member.replica, address().unwrap_or_default())
-        })
-    }
-
-    /// Whether a follower responded to the leader within `leader_silence_ms`.
-    pub(crate) fn responded_recently(&self, report: &RaftMetrics, follower: RaftId) -> bool {
-        let ack = self.peers.get(follower).state().acknowledged(report.current_term);
-        ack.is_some_and(|ack| ack.received.elapsed() <= Duration::from_millis(self.config.raft.leader_silence_ms))
-    }
-}
-
-/// How many of the leader's log entries `member` is missing. `None` if this replica does not know, because it does not
-/// lead or the member has not acknowledged any entry yet. This replica's own lag is 0.
-pub(super) fn lag_entries(report: &RaftMetrics, member: RaftId) -> Option<u64> {
-    if member == report.id {
-        return Some(0);
-    }
-    let matched = report.replication.as_ref()?.get(&member)?.as_ref()?;
-    Some(report.last_log_index.unwrap_or(0).saturating_sub(matched.index))
 }
 
 #[cfg(test)]

@@ -1,18 +1,17 @@
-//! Dials the other replicas, and implements openraft's network interface.
+//! `RaftNetworkV2`: sends votes, entries and snapshots to another replica.
+//!
+//! openraft asks the [`PeerNetwork`] for a [`PeerClient`] for each other member. There are two persistent connections
+//! to each one: a *control link* for votes and heartbeats, and a *bulk link* for entries and snapshots. So a large
+//! transfer never delays a heartbeat. [`crate::network`] has the messages, and the side that receives them.
 
 use std::{
-    collections::BTreeMap,
     future::Future,
     path::Path,
-    sync::{Arc, Weak},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
 use bazaar_protocol::status::events::EventDetails;
-use bazaar_runtime::{
-    link::{Dialer, LinkSender},
-    security::tls::{Connector, Identity},
-};
 use futures::{Stream, StreamExt, stream};
 use openraft::{
     RaftNetworkFactory,
@@ -25,17 +24,15 @@ use openraft::{
     },
     type_config::alias::SnapshotOf,
 };
-use parking_lot::Mutex;
-use tokio_util::task::AbortOnDropHandle;
 
-use super::{
-    append::{self, AppendItem, Follower},
-    call::{PeerError, call},
-    messages::{LinkKind, PeerHello, ToPeer},
-    peers::{DialFailure, Peer, Peers},
-    snapshot_send,
-};
 use crate::{
+    network::{
+        Dialers, Peer, PeerLinks,
+        append::{self, AppendItem, Follower},
+        call::{PeerError, call},
+        messages::{LinkKind, ToPeer},
+        snapshot_send::{self, SendingSnapshot},
+    },
     raft::{
         events::OnEvent,
         formats::Plain,
@@ -52,57 +49,20 @@ const REJECTED_SNAPSHOT_PAUSE: Duration = Duration::from_secs(5);
 /// checksums would not detect that the original is already corrupt.
 type SnapshotCheck = Arc<dyn Fn(&Path) -> anyhow::Result<()> + Send + Sync>;
 
-/// Creates the clients with which openraft calls the other replicas. Clones share their links.
+/// Creates the clients with which openraft calls the other replicas.
 #[derive(Clone)]
 pub struct PeerNetwork {
-    peers: Arc<Peers>,
-    connector: Connector,
+    pub(crate) dialers: Dialers,
     check: SnapshotCheck,
     on_event: OnEvent,
     /// The backoff before Raft may resend a rejected snapshot.
-    pub(super) rejected_snapshot_pause: Duration,
-    /// The links to each peer. The references are weak, so the links close when their last user drops them.
-    connections: Arc<Mutex<BTreeMap<RaftId, Weak<PeerLinks>>>>,
-}
-
-/// Keeps both links to a peer open until it is dropped.
-pub struct PeerLinks {
-    address: String,
-    _dialers: [AbortOnDropHandle<()>; 2],
+    pub(crate) rejected_snapshot_pause: Duration,
 }
 
 impl PeerNetwork {
-    /// Creates a network without any links yet. `check` verifies each snapshot before it is sent, and `on_event`
-    /// records that a snapshot was sent or rejected.
-    pub fn new(peers: Arc<Peers>, connector: Connector, check: SnapshotCheck, on_event: OnEvent) -> Self {
-        Self {
-            peers,
-            connector,
-            check,
-            on_event,
-            rejected_snapshot_pause: REJECTED_SNAPSHOT_PAUSE,
-            connections: Arc::default(),
-        }
-    }
-
-    /// Keeps both links to a member open for as long as the result exists. Callers for the same member and address
-    /// share the links.
-    pub fn connect(&self, to: RaftId, member: &Member) -> Arc<PeerLinks> {
-        let member = self.peers.ports.apply(to, member);
-        let mut connections = self.connections.lock();
-        let existing = connections.get(&to).and_then(Weak::upgrade);
-        if let Some(connection) = existing.filter(|connection| connection.address == member.peers) {
-            return connection;
-        }
-        let from = self.peers.own;
-        let dialers = [LinkKind::Control, LinkKind::Bulk].map(|kind| {
-            let hello = PeerHello { from, to, kind };
-            let dialing = stay_connected(Arc::clone(&self.peers), self.connector.clone(), hello, member.peers.clone());
-            AbortOnDropHandle::new(tokio::spawn(dialing))
-        });
-        let connection = Arc::new(PeerLinks { address: member.peers.clone(), _dialers: dialers });
-        connections.insert(to, Arc::downgrade(&connection));
-        connection
+    /// `check` verifies each snapshot before it is sent, and `on_event` records that a snapshot was sent or rejected.
+    pub fn new(dialers: Dialers, check: SnapshotCheck, on_event: OnEvent) -> Self {
+        Self { dialers, check, on_event, rejected_snapshot_pause: REJECTED_SNAPSHOT_PAUSE }
     }
 
     /// Creates a client for the replica `target`, whose addresses are in `member`. The client sends its appends over
@@ -111,33 +71,9 @@ impl PeerNetwork {
         PeerClient {
             network: self.clone(),
             target,
-            peer: self.peers.get(target),
+            peer: self.dialers.peers.get(target),
             appends,
-            _connection: self.connect(target, member),
-        }
-    }
-}
-
-/// Keeps one link to the peer at `address` open, redialing whenever the link closes or a dial fails. Publishes the
-/// result of each dial in the peer's record, and stores each status that the peer sends. Never returns.
-async fn stay_connected(peers: Arc<Peers>, connector: Connector, hello: PeerHello, address: String) {
-    let peer = peers.get(hello.to);
-    let from = Identity::Replica(hello.from.replica);
-    let mut dialer = Dialer::new(connector, from, Identity::Replica(hello.to.replica), address.clone());
-    loop {
-        match dialer.dial(hello, Some(&peers.cluster)).await {
-            Ok(mut link) => {
-                peer.dialed(hello.kind).send_replace(Some(Ok(link.sender())));
-                while let Some((status, _)) = link.receive().await {
-                    peer.state().status = Some((status, Instant::now()));
-                    peers.changed.notify_waiters();
-                }
-            }
-            Err(error) => {
-                let text = format!("replica {} at {address} cannot be reached: {error}", hello.to.replica);
-                peer.dialed(hello.kind).send_replace(Some(Err(DialFailure { error, text })));
-                peers.changed.notify_waiters();
-            }
+            _connection: self.dialers.connect(target, member),
         }
     }
 }
@@ -165,46 +101,6 @@ pub struct PeerClient {
     /// The link that carries this client's appends: the control link for heartbeats, and the bulk link for entries.
     appends: LinkKind,
     _connection: Arc<PeerLinks>,
-}
-
-impl PeerClient {
-    /// Returns the link of this kind if it is open. Otherwise waits for the next dial attempt and returns that result.
-    async fn link(&self, kind: LinkKind) -> Result<LinkSender<ToPeer>, PeerError> {
-        let mut dialed = self.peer.dialed(kind).subscribe();
-        if let Some(link) = self.peer.link(kind) {
-            return Ok(link);
-        }
-        dialed.changed().await.expect("the peer holds the sender");
-        let result = dialed.borrow().clone().expect("a dial has ended");
-        result.map_err(|failure| PeerError::Unreachable(failure.text))
-    }
-
-    /// Returns a handle for sending appends to the peer. If the append link is closed, waits for the next dial attempt
-    /// and fails if that attempt fails.
-    async fn follower(&self) -> Result<Follower, PeerError> {
-        let link = self.link(self.appends).await?;
-        Ok(Follower { peers: Arc::clone(&self.network.peers), peer: Arc::clone(&self.peer), link })
-    }
-}
-
-/// While this guard exists, the peer counts as receiving a snapshot, so the leader keeps the log entries that it needs
-/// next.
-struct SendingSnapshot<'a> {
-    peer: &'a Peer,
-}
-
-impl<'a> SendingSnapshot<'a> {
-    /// Marks `peer` as receiving a snapshot, until the returned guard is dropped.
-    fn to(peer: &'a Peer) -> Self {
-        peer.state().snapshots += 1;
-        Self { peer }
-    }
-}
-
-impl Drop for SendingSnapshot<'_> {
-    fn drop(&mut self) {
-        self.peer.state().snapshots -= 1;
-    }
 }
 
 impl RaftNetworkV2<TypeConfig> for PeerClient {
@@ -249,8 +145,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         // Hold back this replica's election timer while the election makes progress.
-        self.network.peers.note_voting();
-        let link = self.link(LinkKind::Control).await?;
+        self.network.dialers.peers.note_voting();
+        let link = self.peer.wait_for_link(LinkKind::Control).await?;
         let Plain(response) = call(&link, |caller| ToPeer::Vote(request, caller)).await?;
         Ok(response)
     }
@@ -261,12 +157,12 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         request: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let link = self.link(LinkKind::Control).await?;
+        let link = self.peer.wait_for_link(LinkKind::Control).await?;
         let Plain(response) = call(&link, |caller| ToPeer::PreVote(request, caller)).await?;
         // Raft may now start the election, and syncs its own vote before it calls `vote`. Hold back the election timer
         // now, or it could expire during that sync and start yet another election.
         if response.vote_granted {
-            self.network.peers.note_voting();
+            self.network.dialers.peers.note_voting();
         }
         Ok(response)
     }
@@ -281,18 +177,16 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let PeerNetwork { peers, check, on_event, .. } = &self.network;
-        let to = self.target;
         // Connect before the check: it reads the whole snapshot, and Raft retries several times per second while the
         // peer is down.
         tokio::pin!(cancel);
         let link = tokio::select! {
             biased;
             closed = &mut cancel => return Err(closed.into()),
-            link = self.link(LinkKind::Bulk) => link.map_err(RPCError::from)?,
+            link = self.peer.wait_for_link(LinkKind::Bulk) => link.map_err(RPCError::from)?,
         };
         let sending = SendingSnapshot::to(&self.peer);
-        let check = Arc::clone(check);
+        let check = Arc::clone(&self.network.check);
         let path = snapshot.snapshot.path.clone();
         let checked = tokio::task::spawn_blocking(move || check(&path)).await;
         let index = snapshot.meta.last_log_id.map_or(0, |id| id.index);
@@ -311,21 +205,14 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         // The peer rejected the snapshot, or the files cannot be read here. Notify the operator once, and back off
         // before resending everything.
         if let Err(PeerError::Failed(why)) = &sent {
-            let problem = format!("cannot send a snapshot to replica {}: {why}", to.replica);
-            let is_new = peers.refusals.note(to, &problem);
-            if is_new {
-                on_event(vote.leader_id.term, EventDetails::SnapshotRefused { by: to.replica, reason: problem });
-            }
+            self.note_refusal(vote, why);
             tokio::select! {
                 closed = cancel => return Err(closed.into()),
                 () = tokio::time::sleep(self.network.rejected_snapshot_pause) => {}
             }
         }
         let response = sent.map_err(RPCError::from)?;
-        self.peer.state().installed_at = Some(Instant::now());
-        peers.refusals.end(&to);
-        let took_ms = began.elapsed().as_millis() as u64;
-        on_event(vote.leader_id.term, EventDetails::SnapshotSent { to: to.replica, index, took_ms });
+        self.note_installed(vote, index, began);
         Ok(response)
     }
 
@@ -336,8 +223,36 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         request: TransferLeaderRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let link = self.link(LinkKind::Control).await?;
+        let link = self.peer.wait_for_link(LinkKind::Control).await?;
         let Plain(response) = call(&link, |caller| ToPeer::TransferLeader(request, caller)).await?;
         Ok(response)
+    }
+}
+
+impl PeerClient {
+    /// Returns a handle for sending appends to the peer. If the append link is closed, waits for the next dial attempt
+    /// and fails if that attempt fails.
+    async fn follower(&self) -> Result<Follower, PeerError> {
+        let link = self.peer.wait_for_link(self.appends).await?;
+        Ok(Follower { peers: Arc::clone(&self.network.dialers.peers), peer: Arc::clone(&self.peer), link })
+    }
+
+    /// Records why the peer did not get a snapshot, unless the reason is the same as last time.
+    fn note_refusal(&self, vote: Vote, why: &str) {
+        let (to, PeerNetwork { dialers: Dialers { peers, .. }, on_event, .. }) = (self.target, &self.network);
+        let problem = format!("cannot send a snapshot to replica {}: {why}", to.replica);
+        let is_new = peers.refusals.note(to, &problem);
+        if is_new {
+            on_event(vote.leader_id.term, EventDetails::SnapshotRefused { by: to.replica, reason: problem });
+        }
+    }
+
+    /// Records that the peer has installed the snapshot up to `index`. The leader then keeps the later entries for it.
+    fn note_installed(&self, vote: Vote, index: u64, began: Instant) {
+        let (to, PeerNetwork { dialers: Dialers { peers, .. }, on_event, .. }) = (self.target, &self.network);
+        self.peer.state().installed_at = Some(Instant::now());
+        peers.refusals.end(&to);
+        let took_ms = began.elapsed().as_millis() as u64;
+        on_event(vote.leader_id.term, EventDetails::SnapshotSent { to: to.replica, index, took_ms });
     }
 }

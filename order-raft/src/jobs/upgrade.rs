@@ -3,18 +3,17 @@
 //! The cluster version says which kinds of log entries all members can apply. While an operator replaces the binaries
 //! one by one, the version is unchanged, and the leader rejects operations that need a newer one.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use bazaar_runtime::ticks;
 use bazaar_shop::{Command, version};
 
-use super::Node;
-use crate::raft::types::LogCommand;
+use crate::{node::Node, raft::types::LogCommand};
 
 const VERSION_EVERY: Duration = Duration::from_millis(200);
 
 /// Proposes a higher cluster version when this replica leads and all members' binaries support it. Never returns.
-pub(super) async fn raise_version(node: &Node) {
+pub(crate) async fn run(node: Arc<Node>) {
     let mut ticks = ticks(VERSION_EVERY);
     loop {
         ticks.tick().await;
@@ -24,7 +23,8 @@ pub(super) async fn raise_version(node: &Node) {
         // Collect the newest version that each other member supports, or `None` for an unreachable one. Learners count
         // too, because they apply the log. A learner that joins later with an old binary stops when it encounters the
         // newer version, and so never gets a vote.
-        let supported: Vec<_> = node.others().map(|id| Some(node.peers.get(id).status()?.binary_version)).collect();
+        let supported: Vec<_> =
+            node.view.others().map(|id| Some(node.view.peers.get(id).status()?.binary_version)).collect();
         // Add the version of this replica's own binary.
         let supported = [&supported[..], &[Some(version::NEWEST)]].concat();
         let Some(version) = version::next(node.state.cluster_version(), &supported) else { continue };
@@ -33,7 +33,7 @@ pub(super) async fn raise_version(node: &Node) {
         }
         // The version becomes part of the replicated state, so later leaders need not ask members that may be down.
         let entry = LogCommand::encode(&Command { version, time: node.clock.now(), operations: Vec::new() });
-        let written = node.raft.client_write(entry).await;
+        let written = node.view.raft.client_write(entry).await;
         if written.is_ok() {
             tracing::info!("all replicas are upgraded; the cluster version is now {version}");
         }

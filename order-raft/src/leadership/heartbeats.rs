@@ -16,15 +16,18 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::Node;
+use super::view::ClusterView;
 use crate::{
     membership::{is_quorum, quorum_value},
-    raft::types::{RaftId, RaftMetrics, StoredMembership},
+    raft::{
+        log_store::LogStore,
+        types::{RaftId, RaftMetrics, StoredMembership},
+    },
     state_machine::condition::STALL_MAX,
 };
 
-/// A working disk syncs about once a second. This is shorter than [`STALL_MAX`], so that a disk that has suddenly become
-/// slow is noticed before the leader is blamed.
+/// A working disk syncs about once a second. This is shorter than [`STALL_MAX`], so that a disk that has suddenly
+/// become slow is noticed before the leader is blamed.
 const UNSYNCED_MAX: Duration = Duration::from_secs(2);
 /// A partly received message counts in steps of this size. Less proves nothing: it may be a ping, or the first small
 /// packet of a message whose large packets are dropped.
@@ -32,7 +35,7 @@ const PROGRESS_STEP_BYTES: usize = 4 * 1024;
 
 /// Why a leader sends no heartbeats.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Silence {
+pub(crate) enum Silence {
     NoQuorum,
     NoProgress,
 }
@@ -47,7 +50,7 @@ impl fmt::Display for Silence {
 }
 
 /// What a replica knows about its replication at one moment.
-pub(super) struct Observation<'a> {
+pub(crate) struct Observation<'a> {
     own: RaftId,
     members: &'a StoredMembership,
     term: u64,
@@ -83,9 +86,9 @@ impl Voter {
 
 impl<'a> Observation<'a> {
     /// Combines Raft's metrics with the latest status of each voter.
-    pub(super) fn of(node: &Node, report: &'a RaftMetrics) -> Self {
+    pub(crate) fn of(view: &ClusterView, log: &LogStore, report: &'a RaftMetrics) -> Self {
         let voter = |id| {
-            let peer = node.peers.get(id);
+            let peer = view.peers.get(id);
             let status = peer.status()?;
             let is_restoring = peer.state().is_restoring();
             Some(Voter {
@@ -105,8 +108,8 @@ impl<'a> Observation<'a> {
             term: report.current_term,
             committed,
             awaits_commit: report.replication.is_some() && report.last_log_index > committed,
-            sends_heartbeats: node.sends_heartbeats(),
-            unsynced_for: node.log.unsynced_for(),
+            sends_heartbeats: view.sends_heartbeats(),
+            unsynced_for: log.unsynced_for(),
             reached: others.filter_map(|id| Some((id, voter(id)?))).collect(),
         }
     }
@@ -116,13 +119,13 @@ impl<'a> Observation<'a> {
     ///
     /// Links respond to pings regardless of disk latency. openraft's own `quorum_loss_probe_interval` uses
     /// acknowledgements instead, and would silence a new leader while its followers sync their votes to slow disks.
-    pub(super) fn reaches_quorum(&self) -> bool {
+    pub(crate) fn reaches_quorum(&self) -> bool {
         is_quorum(self.members, &self.reached.keys().copied().chain([self.own]).collect())
     }
 
     /// Whether a leader whose commits are late still has its majority, as when a large entry crosses a slow link. That
     /// holds while a quorum could store the entry, unless the leader has fallen silent for lack of progress.
-    pub(super) fn expects_commit(&self) -> bool {
+    pub(crate) fn expects_commit(&self) -> bool {
         let others = self.reached.iter().filter(|(_, voter)| voter.could_store()).map(|(id, _)| *id);
         let own = (self.unsynced_for < UNSYNCED_MAX).then_some(self.own);
         self.sends_heartbeats && is_quorum(self.members, &others.chain(own).collect())
@@ -165,7 +168,7 @@ impl Progress {
 
 /// Tracks how long a leader's commits have been stalled without explanation.
 #[derive(Debug, Default)]
-pub(super) struct Heartbeats {
+pub(crate) struct Heartbeats {
     progress: Progress,
     stalled_since: Option<Instant>,
 }
@@ -173,7 +176,7 @@ pub(super) struct Heartbeats {
 impl Heartbeats {
     /// Why this replica must send no heartbeats if it leads; `None` if it should send them. Call it several times a
     /// second.
-    pub(super) fn why_silent(&mut self, seen: &Observation<'_>, now: Instant) -> Option<Silence> {
+    pub(crate) fn why_silent(&mut self, seen: &Observation<'_>, now: Instant) -> Option<Silence> {
         let earlier = std::mem::replace(&mut self.progress, seen.progress());
         let patience = seen.patience().filter(|_| seen.awaits_commit);
         if patience.is_none() || self.progress.is_ahead_of(&earlier) {
@@ -185,13 +188,6 @@ impl Heartbeats {
         let patience = patience?;
         let stalled_for = now - *self.stalled_since.get_or_insert(now);
         (stalled_for > patience).then_some(Silence::NoProgress)
-    }
-}
-
-impl Node {
-    /// False while this replica, as a leader, would stay silent.
-    pub(super) fn sends_heartbeats(&self) -> bool {
-        self.raft.runtime_config().is_heartbeat_enabled()
     }
 }
 

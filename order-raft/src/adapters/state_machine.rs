@@ -1,4 +1,8 @@
-//! Connects the state to openraft.
+//! `RaftStateMachine`: applies committed entries to the [`ReplicatedState`], and takes and installs snapshots.
+//!
+//! A snapshot is a RocksDB checkpoint: a directory of hard links to the state's files, which costs almost nothing to
+//! create. The state is not synced after each entry, because openraft replays the log from
+//! [`applied_state`](StateMachine::applied_state) after a crash.
 
 use std::{
     io,
@@ -15,7 +19,6 @@ use openraft::{
     storage::{EntryResponder, RaftStateMachine, Snapshot},
 };
 
-use super::ReplicatedState;
 use crate::{
     metrics::APPLY_SECONDS,
     raft::{
@@ -23,22 +26,20 @@ use crate::{
         types::{Entry, LogCommand, LogId, SnapshotMeta, StoredMembership, TypeConfig},
     },
     snapshot_dir::SnapshotDir,
+    state_machine::{ReplicatedState, store::LastApplied},
 };
 
 /// Applying entries blocks the replica's thread, so after this much work it yields to other tasks. The limit is
 /// time-based rather than size-based, because an entry of a few bytes can confirm thousands of basket lines.
 const APPLY_TIME_MAX: Duration = Duration::from_millis(2);
 /// The maximum number of entries that are taken from openraft's stream per batch.
-pub(super) const APPLY_ENTRIES_MAX: usize = 32;
+pub(crate) const APPLY_ENTRIES_MAX: usize = 32;
 /// The initial backoff after snapshot creation fails. It doubles with each retry.
 const SNAPSHOT_RETRY_PAUSE_MIN: Duration = Duration::from_millis(500);
 const SNAPSHOT_RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
 
 /// A snapshot as openraft sees it: the directory of a checkpoint, with its last entry and its membership.
 pub type StateSnapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotDir>;
-
-/// The handle of openraft's running Raft instance, which applies entries to our [`StateMachine`].
-pub type OrderRaft = openraft::Raft<TypeConfig, StateMachine>;
 
 /// Implements openraft's traits for applying entries and for snapshots on top of a [`ReplicatedState`].
 #[derive(Debug, Clone)]
@@ -52,12 +53,6 @@ impl StateMachine {
     pub fn new(state: Arc<ReplicatedState>) -> Self {
         Self { state, busy: Duration::ZERO }
     }
-}
-
-/// Describes the checkpoint at `path`, which ends at `position`, as a snapshot for openraft.
-fn snapshot(position: super::store::LastApplied, path: PathBuf) -> StateSnapshot {
-    let meta = SnapshotMeta { last_log_id: position.last_applied, last_membership: position.membership };
-    Snapshot { meta, snapshot: SnapshotDir { path } }
 }
 
 impl RaftStateMachine<TypeConfig> for StateMachine {
@@ -163,6 +158,12 @@ impl RaftSnapshotBuilder<TypeConfig> for StateMachine {
             pause = (pause * 2).min(SNAPSHOT_RETRY_PAUSE_MAX);
         }
     }
+}
+
+/// Describes the checkpoint at `path`, which ends at `position`, as a snapshot for openraft.
+fn snapshot(position: LastApplied, path: PathBuf) -> StateSnapshot {
+    let meta = SnapshotMeta { last_log_id: position.last_applied, last_membership: position.membership };
+    Snapshot { meta, snapshot: SnapshotDir { path } }
 }
 
 /// Adds a span to the trace of the entry, if it has one.

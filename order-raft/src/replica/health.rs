@@ -12,24 +12,20 @@ use bazaar_runtime::{
 };
 use bazaar_shop::version;
 
-use super::Node;
-use crate::{
-    network::messages::LinkKind,
-    raft::{data_dir, types::RaftId},
-    state_machine::condition::STALL_MAX,
-};
+use super::Replica;
+use crate::{network::messages::LinkKind, raft::data_dir, state_machine::condition::STALL_MAX};
 
-impl Node {
+impl Replica {
     /// The response of `GET /health`.
     pub fn health(&self) -> Health {
-        let status = self.status();
+        let status = self.view.status();
         let now = Instant::now();
         Health {
-            id: self.id(),
+            id: self.view.id(),
             role: status.role,
-            leader: self.present_leader(&status),
+            leader: self.view.present_leader(&status),
             term: status.term,
-            ready: self.is_ready(status.role) && !self.is_stalled(status.role),
+            ready: self.reporter.is_ready(status.role) && !self.view.is_stalled(status.role),
             quorum_ack_age_ms: status.quorum_ack_age_ms(now),
             last_log_index: status.last_log_index,
             committed: status.committed.map(|id| id.index),
@@ -42,19 +38,19 @@ impl Node {
             } else {
                 self.catalog.status_as_follower()
             }),
-            cluster_id: Some(self.cluster_id.clone()),
-            expected_cluster_id: self.expected_cluster(),
-            uptime_ms: self.roster().uptime().as_millis() as u64,
-            frontends: self.roster().list(now),
-            voters: self.voters(),
+            cluster_id: Some(self.view.cluster_id().to_owned()),
+            expected_cluster_id: self.node.expected_cluster(),
+            uptime_ms: self.frontends.roster.uptime().as_millis() as u64,
+            frontends: self.frontends.roster.list(now),
+            voters: self.view.voters(),
             problems: [self.own_problems(), self.peer_problems()].concat(),
             warnings: self.warnings(),
             disagreement: warnings::of(Topic::Disagreement).into_iter().next(),
-            no_space: status.role == Role::Leader && self.lacks_space(),
+            no_space: status.role == Role::Leader && self.view.lacks_space(),
             sync_ms: self.log.sync_time().as_millis() as u64,
             timer_lag_ms: self.timer_lag.lock().average().as_millis() as u64,
             isolated: isolation::is_isolated(),
-            round_trips_ms: self.round_trips_ms(),
+            round_trips_ms: self.view.round_trips_ms(),
             corrupt_copies: data_dir::copies(&self.data),
         }
     }
@@ -63,70 +59,20 @@ impl Node {
     /// without warnings.
     fn warnings(&self) -> BTreeMap<String, Vec<String>> {
         let mut all = self.heard_warnings.lock().clone();
-        all.insert(format!("replica {}", self.id()), warnings::all());
+        all.insert(format!("replica {}", self.view.id()), warnings::all());
         all.retain(|_, warnings| !warnings.is_empty());
         all
     }
 
-    /// Why this replica is not a reliable follower; `None` if it is.
-    pub(crate) fn why_not_following(&self) -> Option<String> {
-        if self.rejoins && self.status().role == Role::Learner {
-            Some("it is being repaired and cannot vote yet".into())
-        } else if !self.hears_leader() {
-            Some(self.why_no_leader())
-        } else if self.log.unsynced_for() > STALL_MAX {
-            Some("its disk is not completing writes".into())
-        } else if self.condition.keeps_up() {
-            None
-        } else if self.condition.lacks_committed_entries() {
-            Some("it is missing committed entries; if this persists, check its disk and network".into())
-        } else {
-            // With long timeouts, a leader can be silent for many seconds before it counts as lost.
-            Some("it has not received a recent heartbeat from the leader".into())
-        }
-    }
-
-    /// Explains to an operator why this replica has no leader: either a quorum is unreachable, or an election may be
-    /// running.
-    pub fn why_no_leader(&self) -> String {
-        let report = self.raft_metrics();
-        let voters: Vec<RaftId> = report.membership_config.voter_ids().collect();
-        let others = voters.iter().filter(|voter| **voter != self.raft_id);
-        let failures: Vec<String> = others.filter_map(|voter| self.peers.failure(*voter)).collect();
-        // If the reachable voters, including this one, are a majority, they can still elect a leader.
-        if failures.is_empty() || voters.len() - failures.len() > voters.len() / 2 {
-            "this replica has no contact with a leader; an election may be in progress".into()
-        } else {
-            format!("no leader can be elected without a quorum: {}", failures.join("; "))
-        }
-    }
-
-    /// Explains why nothing is committed, as far as this replica can see in its `role`. `None` if it leads a majority,
-    /// or hears from a leader.
-    pub(crate) fn why_no_progress(&self, role: Role) -> Option<String> {
-        if role == Role::Leader {
-            self.why_no_commit().map(|why| format!("this leader has lost its majority; {why}"))
-        } else if self.hears_leader() {
-            None
-        } else {
-            Some(self.why_no_leader())
-        }
-    }
-
-    /// Whether this replica cannot read some of its old data.
-    pub(crate) fn is_corrupt(&self) -> bool {
-        self.condition.corruption().is_some()
-    }
-
     /// Lists the faults that this replica sees in itself, such as a full disk.
     fn own_problems(&self) -> Vec<ReplicaProblem> {
-        let id = self.id();
+        let id = self.view.id();
         let mut problems = Vec::new();
         let mut add = |problem, cause| problems.push(ReplicaProblem { id, problem, cause });
         if isolation::is_isolated() {
             add(format!("replica {id} is isolated from the other replicas"), None);
         }
-        if self.is_corrupt() {
+        if self.condition.is_corrupt() {
             let obstacle = self.condition.repair_obstacle.get(&());
             add(format!("replica {id} has corrupt data but keeps voting until it is repaired"), obstacle);
         }
@@ -143,18 +89,18 @@ impl Node {
     }
 
     /// Lists the faults between this replica and the other voters. Each text names both, because either may be the
-    /// cause. Raft does not use the links between followers until the leader fails, so their faults would otherwise stay
-    /// hidden.
+    /// cause. Raft does not use the links between followers until the leader fails, so their faults would otherwise
+    /// stay hidden.
     fn peer_problems(&self) -> Vec<ReplicaProblem> {
-        let own = self.id();
+        let own = self.view.id();
         let mut problems = Vec::new();
         let mut add = |id, problem: String| problems.push(ReplicaProblem::new(id, problem));
         for (&id, record) in self.comparisons.lock().iter() {
             let replica = id.replica;
-            let peer = self.peers.get(id);
+            let peer = self.view.peers.get(id);
             // A voter that has never sent a status counts as silent since this process first learned of it.
             let heard_at = peer.state().status.as_ref().map(|(_, arrived)| *arrived).max(record.known_since);
-            if record.differs {
+            if record.has_other_orders {
                 add(replica, format!("replicas {own} and {replica} have different orders"));
             } else if heard_at.is_some_and(|at| at.elapsed() > STALL_MAX) {
                 add(replica, format!("replica {own} cannot reach replica {replica}"));
@@ -162,11 +108,11 @@ impl Node {
                 add(replica, format!("replica {own} keeps losing contact with replica {replica}"));
             }
         }
-        let report = self.raft_metrics();
+        let report = self.view.raft_metrics();
         // A vote request must return within the shortest election timeout, with time left to persist the vote.
-        let round_trip_max = Duration::from_millis(self.config.raft.election_timeout_ms) * 4 / 5;
+        let round_trip_max = Duration::from_millis(self.view.config.raft.election_timeout_ms) * 4 / 5;
         for voter in report.membership_config.voter_ids() {
-            if let Some(time) = self.peers.get(voter).round_trip().filter(|time| *time > round_trip_max) {
+            if let Some(time) = self.view.peers.get(voter).round_trip().filter(|time| *time > round_trip_max) {
                 let other = voter.replica;
                 let millis = time.as_millis();
                 let enough = (millis * 2).next_multiple_of(100);
@@ -177,7 +123,7 @@ impl Node {
                 add(other, problem);
             }
         }
-        problems.extend(report.membership_config.voter_ids().filter_map(|voter| self.why_stalled(&report, voter)));
+        problems.extend(report.membership_config.voter_ids().filter_map(|voter| self.view.why_stalled(&report, voter)));
         problems
     }
 }

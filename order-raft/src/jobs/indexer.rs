@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 use bazaar_runtime::ticks;
 use tokio_util::sync::CancellationToken;
 
-use super::Node;
+use crate::state_machine::ReplicatedState;
 
 /// How often the index is extended under load. With a longer interval, more orders share one index row, but a query
 /// finds more unindexed orders.
@@ -14,11 +14,11 @@ const INDEX_EVERY: Duration = Duration::from_millis(500);
 
 /// Extends the index until `shutdown`. A running step finishes first, because a repair may move the database as soon as
 /// this function returns.
-pub(super) async fn extend_index(node: &Node, shutdown: &CancellationToken) {
+pub(crate) async fn run(state: Arc<ReplicatedState>, shutdown: CancellationToken) {
     let mut ticks = ticks(INDEX_EVERY);
-    let mut applied = node.state.watch_applied();
+    let mut applied = state.watch_applied();
     while !shutdown.is_cancelled() {
-        let state = Arc::clone(&node.state);
+        let state = Arc::clone(&state);
         // `Ok(Ok(true))` means that the step succeeded and more is left to index. Errors are ignored here, because the
         // database reports its own faults, which stop or repair the replica.
         let has_more = matches!(tokio::task::spawn_blocking(move || state.extend_index()).await, Ok(Ok(true)));

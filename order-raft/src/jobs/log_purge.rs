@@ -1,25 +1,50 @@
 //! Decides when a replica deletes old entries from its log.
 //!
 //! An entry can be *purged* once a snapshot covers it. But a follower that is still missing the entry then needs the
-//! whole snapshot, which costs far more. So there are two rules. [`purge_log`] normally keeps what a follower is about
-//! to need. [`limit_log_size`] protects the disk, and purges regardless of what the followers need. The loop in
-//! [`super::leader_duties`] calls both, on every replica. On request, [`Node::compact_log`] purges the whole log.
+//! whole snapshot, which costs far more. So there are two rules. [`LogPurger::purge_log`] normally keeps what a
+//! follower is about to need. [`LogPurger::limit_log_size`] protects the disk, and purges regardless of what the
+//! followers need. The loop in [`super::leader_duties`] calls both, on every replica. On request,
+//! [`LogPurger::compact_log`] purges the whole log.
 
-use std::time::{Duration, Instant};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use bazaar_protocol::{ApiError, ErrorKind};
 
-use super::Node;
 use crate::{
+    leadership::view::ClusterView,
     network::messages::LinkKind,
-    raft::types::{LogId, RaftId, RaftMetrics},
+    raft::{
+        log_store::LogStore,
+        types::{LogId, RaftId, RaftMetrics},
+    },
+    state_machine::ReplicatedState,
 };
 
 /// How long a requested compaction may take.
 const COMPACT_TIMEOUT: Duration = Duration::from_secs(10);
 const COMPACT_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-impl Node {
+/// Purges the log of one replica.
+#[derive(Clone)]
+pub(crate) struct LogPurger {
+    pub(crate) view: Arc<ClusterView>,
+    pub(crate) state: Arc<ReplicatedState>,
+    pub(crate) log: LogStore,
+}
+
+impl LogPurger {
+    /// Starts a snapshot.
+    ///
+    /// # Errors
+    /// If Raft has stopped.
+    pub(crate) async fn start_snapshot(&self) -> Result<(), ApiError> {
+        let started = self.view.raft.trigger().snapshot().await;
+        started.map_err(|fatal| ApiError::new(ErrorKind::Internal, fatal.to_string()))
+    }
+
     /// Takes a snapshot, and purges all entries that were applied before the call. Returns the index of the last one. A
     /// follower that is down and missing any of them will need the snapshot.
     ///
@@ -32,7 +57,7 @@ impl Node {
         let covers = |entry: Option<LogId>| entry.is_some_and(|entry| entry.index >= through);
         let failed = |kind, why: &str| Err(ApiError::new(kind, format!("cannot compact the log: {why}")));
         loop {
-            let report = self.raft_metrics();
+            let report = self.view.raft_metrics();
             let obstacle = if covers(report.purged) {
                 return Ok(through);
             } else if self.state.old_corruption().is_some() {
@@ -45,8 +70,8 @@ impl Node {
                 }
                 "the snapshot is not finished; try again"
             } else {
-                if !is_needed(self, &report, through) {
-                    force_purge(self, &report, through).await;
+                if !self.is_needed(&report, through) {
+                    self.force_purge(&report, through).await;
                 }
                 "a follower is still catching up; try again"
             };
@@ -56,34 +81,73 @@ impl Node {
             tokio::time::sleep(COMPACT_POLL_INTERVAL).await;
         }
     }
-}
 
-/// Purges the entries that are more than `log_kept_entries` before the snapshot, unless a follower is catching up and
-/// needs them. Otherwise a slow follower would need another snapshot after each one it receives. The log size limit
-/// still applies.
-pub(super) async fn purge_log(node: &Node, report: &RaftMetrics) {
-    // Keep the log while the state is corrupt. A corrupt snapshot cannot stand in for purged entries, and the repair
-    // fetches a state from another replica, which this log must be able to continue.
-    if node.state.old_corruption().is_some() {
-        return;
+    /// Purges the entries that are more than `log_kept_entries` before the snapshot, unless a follower is catching up
+    /// and needs them. Otherwise a slow follower would need another snapshot after each one it receives. The log size
+    /// limit still applies.
+    pub(super) async fn purge_log(&self, report: &RaftMetrics) {
+        // Keep the log while the state is corrupt. A corrupt snapshot cannot stand in for purged entries, and the
+        // repair fetches a state from another replica, which this log must be able to continue.
+        if self.state.old_corruption().is_some() {
+            return;
+        }
+        // `through` is the last index to purge. Skip it if it is already purged.
+        let through = report.snapshot.and_then(|last| last.index.checked_sub(self.view.config.raft.log_kept_entries));
+        let Some(through) = through.filter(|through| Some(*through) > report.purged.map(|id| id.index)) else { return };
+        if !self.is_needed(report, through) {
+            // A trigger fails only when Raft has stopped, and then the process exits anyway.
+            let _ = self.view.raft.trigger().purge_log(through).await;
+        }
     }
-    // `through` is the last index to purge. Skip it if it is already purged.
-    let through = report.snapshot.and_then(|last| last.index.checked_sub(node.config.raft.log_kept_entries));
-    let Some(through) = through.filter(|through| Some(*through) > report.purged.map(|id| id.index)) else { return };
-    if !is_needed(node, report, through) {
-        // A trigger fails only when Raft has stopped, and then the process exits anyway.
-        let _ = node.raft.trigger().purge_log(through).await;
-    }
-}
 
-/// Whether a follower that is catching up may be missing the entry at `index`.
-fn is_needed(node: &Node, report: &RaftMetrics, index: u64) -> bool {
-    let follower = |id: RaftId, matched| {
-        let is_restoring = node.peers.get(id).state().is_restoring();
-        let has_failed = node.peers.failure(id).is_some() || node.peers.refusal(id).is_some();
-        Follower { matched, is_restoring, has_failed, responds: node.responded_recently(report, id) }
-    };
-    report.replication.iter().flatten().any(|(id, matched)| follower(*id, *matched).needs(index))
+    /// Whether a follower that is catching up may be missing the entry at `index`.
+    fn is_needed(&self, report: &RaftMetrics, index: u64) -> bool {
+        let follower = |id: RaftId, matched| {
+            let is_restoring = self.view.peers.get(id).state().is_restoring();
+            let has_failed = self.view.peers.failure(id).is_some() || self.view.peers.refusal(id).is_some();
+            Follower { matched, is_restoring, has_failed, responds: self.view.responded_recently(report, id) }
+        };
+        report.replication.iter().flatten().any(|(id, matched)| follower(*id, *matched).needs(index))
+    }
+
+    /// Keeps the log within `raft.log_bytes_max`. Entries differ in size by a factor of thousands, so a count limit
+    /// alone could fill the disk.
+    pub(super) async fn limit_log_size(&self, report: &RaftMetrics) {
+        let bytes = match self.log.file_bytes() {
+            Ok(bytes) => bytes,
+            Err(error) => return tracing::warn!(%error, "cannot read the log size"),
+        };
+        let bounds = self.log.bounds();
+        let Some(first) = bounds.first else { return };
+        let Some(last) = bounds.last else { return };
+        let snapshot = report.snapshot.map(|last| last.index);
+        match log_action(bytes, self.view.config.raft.log_bytes_max, (first, last.index), snapshot) {
+            LogAction::Keep => {}
+            // A trigger fails only when Raft has stopped, and then the process exits anyway.
+            LogAction::Snapshot => drop(self.view.raft.trigger().snapshot().await),
+            LogAction::PurgeThrough(index) => {
+                tracing::info!(bytes, index, "log exceeds its size limit; purging the older half");
+                self.force_purge(report, index).await;
+            }
+        }
+    }
+
+    /// Purges the log up to `index`, even if these entries are in flight to a follower.
+    async fn force_purge(&self, report: &RaftMetrics, index: u64) {
+        let _ = self.view.raft.trigger().purge_log(index).await;
+        // Raft postpones the purge while it sends these entries to a follower. A follower that hangs, or cannot keep
+        // up, would delay the purge forever. So close the link to each such follower, which aborts the send. The
+        // follower then gets a snapshot instead.
+        for (id, matched) in report.replication.iter().flatten() {
+            if may_be_missing(*matched, index)
+                && let peer = self.view.peers.get(*id)
+                && !peer.state().is_restoring()
+                && let Some(link) = peer.link(LinkKind::Bulk)
+            {
+                link.close();
+            }
+        }
+    }
 }
 
 /// What a leader knows about a follower when it wants to purge entries.
@@ -133,45 +197,6 @@ fn log_action(bytes: u64, bytes_max: u64, (first, last): (u64, u64), snapshot: O
     } else {
         // Until a snapshot covers these entries, a restart or a follower may need them (Raft paper, section 7).
         LogAction::Snapshot
-    }
-}
-
-/// Keeps the log within `raft.log_bytes_max`. Entries differ in size by a factor of thousands, so a count limit alone
-/// could fill the disk.
-pub(super) async fn limit_log_size(node: &Node, report: &RaftMetrics) {
-    let bytes = match node.log.file_bytes() {
-        Ok(bytes) => bytes,
-        Err(error) => return tracing::warn!(%error, "cannot read the log size"),
-    };
-    let bounds = node.log.bounds();
-    let Some(first) = bounds.first else { return };
-    let Some(last) = bounds.last else { return };
-    let snapshot = report.snapshot.map(|last| last.index);
-    match log_action(bytes, node.config.raft.log_bytes_max, (first, last.index), snapshot) {
-        LogAction::Keep => {}
-        // A trigger fails only when Raft has stopped, and then the process exits anyway.
-        LogAction::Snapshot => drop(node.raft.trigger().snapshot().await),
-        LogAction::PurgeThrough(index) => {
-            tracing::info!(bytes, index, "log exceeds its size limit; purging the older half");
-            force_purge(node, report, index).await;
-        }
-    }
-}
-
-/// Purges the log up to `index`, even if these entries are in flight to a follower.
-async fn force_purge(node: &Node, report: &RaftMetrics, index: u64) {
-    let _ = node.raft.trigger().purge_log(index).await;
-    // Raft postpones the purge while it sends these entries to a follower. A follower that hangs, or cannot keep up,
-    // would delay the purge forever. So close the link to each such follower, which aborts the send. The follower then
-    // gets a snapshot instead.
-    for (id, matched) in report.replication.iter().flatten() {
-        if may_be_missing(*matched, index)
-            && let peer = node.peers.get(*id)
-            && !peer.state().is_restoring()
-            && let Some(link) = peer.link(LinkKind::Bulk)
-        {
-            link.close();
-        }
     }
 }
 

@@ -4,13 +4,15 @@
 //! and by then there may be no quorum left to repair it. A scrub only records the corruption; [`super::repair`] acts on
 //! it.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use bazaar_runtime::offload;
 use tokio::time::sleep;
 
-use super::Node;
-use crate::{raft::fault::Fault, state_machine::families::FAMILIES};
+use crate::{
+    raft::{fault::Fault, log_store::LogStore},
+    state_machine::{ReplicatedState, condition::Condition, families::FAMILIES},
+};
 
 /// The interval between scrubs. The first scrub runs at startup, because files are often corrupted during an outage.
 const SCRUB_EVERY: Duration = Duration::from_secs(6 * 3_600);
@@ -18,25 +20,25 @@ const SCRUB_EVERY: Duration = Duration::from_secs(6 * 3_600);
 const SCRUB_PAUSE: Duration = Duration::from_millis(50);
 
 /// Scrubs now, and again after each pause of [`SCRUB_EVERY`]. Never returns.
-pub(super) async fn repeat(node: &Node) {
+pub(crate) async fn run(log: LogStore, state: Arc<ReplicatedState>, condition: Arc<Condition>) {
     loop {
-        scrub(node).await;
+        scrub(&log, &state, &condition).await;
         sleep(SCRUB_EVERY).await;
     }
 }
 
 /// Reads the entire log and state once to verify their checksums. Corruption is recorded for a later repair, and the
 /// result is logged.
-async fn scrub(node: &Node) {
+async fn scrub(log: &LogStore, state: &ReplicatedState, condition: &Condition) {
     // Corruption in the log is only recorded, and the replica keeps running, because Raft does not need these old
     // entries now. `repair.rs` decides when the replica can leave for a repair.
-    let log = scrub_log(node).await.inspect_err(|fault| {
+    let log = scrub_log(log).await.inspect_err(|fault| {
         if fault.is_untrusted() {
-            node.condition.old_log_corruption.get_or_init(|| fault.clone());
+            condition.old_log_corruption.get_or_init(|| fault.clone());
         }
     });
     // The state store itself records any corruption it finds.
-    let state = scrub_state(node).await;
+    let state = scrub_state(state).await;
     match log.and(state) {
         Ok(()) => tracing::info!("scrubbed all stored orders and log entries; their checksums are correct"),
         Err(error) => tracing::error!(%error, "cannot read all stored data"),
@@ -44,29 +46,29 @@ async fn scrub(node: &Node) {
 }
 
 /// Reads all log entries in small, throttled batches to verify their checksums. Returns the first fault.
-async fn scrub_log(node: &Node) -> Result<(), Fault> {
+async fn scrub_log(log: &LogStore) -> Result<(), Fault> {
     // Stop at the current end, or the scrub would follow a growing log forever.
-    let end = node.log.bounds().last.map(|id| id.index);
+    let end = log.bounds().last.map(|id| id.index);
     // The index at which the next batch starts; `None` when the whole log has been read.
     let mut next = Some(0);
     while let Some(start) = next
         && next <= end
     {
         sleep(SCRUB_PAUSE).await;
-        let log = node.log.clone();
+        let log = log.clone();
         next = offload(move || log.scrub(start)).await?;
     }
     Ok(())
 }
 
 /// Reads every state column family in small, throttled batches to verify the checksums. Returns the first fault.
-async fn scrub_state(node: &Node) -> Result<(), Fault> {
+async fn scrub_state(state: &ReplicatedState) -> Result<(), Fault> {
     for family in FAMILIES {
         // The key at which the next batch starts. The empty key is the start, and `None` means the end.
         let mut next = Some(Vec::new());
         while let Some(key) = next {
             sleep(SCRUB_PAUSE).await;
-            let db = node.state.flush_db()?;
+            let db = state.flush_db()?;
             next = offload(move || db.scrub(family, &key)).await?;
         }
     }
@@ -85,16 +87,16 @@ mod tests {
     #[tokio::test]
     async fn a_scrub_finds_corruption_in_the_log_beyond_its_first_portion() {
         let cluster = Cluster::start(0).await;
-        let node = &cluster.node;
+        let replica = &cluster.replica;
         let write = async || cluster.write(vec![buy("k".repeat(200)); 500]).await.log_index;
-        while Some(write().await) < node.log.scrub(0).unwrap() {}
+        while Some(write().await) < replica.log.scrub(0).unwrap() {}
         // The first batch already read the entry that did not fit, so corrupt the next one.
         let last = write().await;
-        assert_eq!(in_time(scrub_log(node)).await, Ok(()));
+        assert_eq!(in_time(scrub_log(&replica.log)).await, Ok(()));
 
-        node.log.corrupt(last);
-        in_time(scrub(node)).await;
-        let corruption = node.condition.old_log_corruption.get().expect("the corruption is recorded");
+        replica.log.corrupt(last);
+        in_time(scrub(&replica.log, &replica.state, &replica.condition)).await;
+        let corruption = replica.condition.old_log_corruption.get().expect("the corruption is recorded");
         assert!(
             corruption.kind == FaultKind::Corrupt && corruption.message.contains(&format!("entry {last}")),
             "{corruption}"
@@ -105,7 +107,7 @@ mod tests {
     async fn a_scrub_finds_corruption_at_the_end_of_the_last_family_of_the_state() {
         let cluster = Cluster::start(0).await;
         add_rows_with_late_corruption(&cluster.state, FAMILIES[FAMILIES.len() - 1]);
-        in_time(scrub(&cluster.node)).await;
+        in_time(scrub(&cluster.replica.log, &cluster.state, &cluster.replica.condition)).await;
         let corruption = cluster.state.old_corruption().expect("the corruption is recorded");
         assert!(
             corruption.kind == FaultKind::Corrupt && corruption.message.contains("checksum mismatch"),

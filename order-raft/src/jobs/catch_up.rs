@@ -1,0 +1,176 @@
+//! Records how this replica catches up after an absence: by log replay or by snapshot.
+//!
+//! Raft does the catching up, but does not signal completion. This task only observes. When the replica returns, it
+//! notes where the log ends, asks the leader for its last index, and waits until that entry is applied. The commit
+//! index in a heartbeat is not enough: after a pause or a partition, the first heartbeats to arrive are stale.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use bazaar_protocol::status::events::{CaughtUp, EventDetails, RaftEvent};
+use bazaar_runtime::{link::isolation, ticks};
+use openraft::async_runtime::watch::WatchReceiver;
+use tokio::{
+    sync::watch,
+    time::{sleep, timeout},
+};
+
+use crate::{
+    leadership::view::ClusterView,
+    node::Node,
+    raft::{events::Events, log_store::view::recorded_log, types::RaftMetrics},
+    state_machine::condition::Condition,
+};
+
+/// Minimum and maximum of the exponential backoff after a failed request to the leader.
+const RETRY_PAUSE_MIN: Duration = Duration::from_millis(10);
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(2);
+/// How often a replica without a leader looks for one, even if Raft reports no change.
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// A tick that is this late may be the first one after a pause.
+const LATE_MIN: Duration = Duration::from_millis(20);
+/// How long after the end of a pause its SIGCONT may still be reported.
+const SIGNAL_DELAY_MAX: Duration = Duration::from_millis(250);
+
+/// The replica's position right after its main thread stood still.
+struct Stall {
+    ended: Instant,
+    length: Duration,
+    raft: RaftMetrics,
+}
+
+/// Where the other jobs report that this replica may have missed entries.
+pub(crate) struct Absences {
+    pub(crate) view: Arc<ClusterView>,
+    pub(crate) events: Arc<Events>,
+    /// The last log index when this replica last returned or lost its quorum.
+    pub(crate) absent_after: watch::Sender<u64>,
+}
+
+impl Absences {
+    /// Records an event indicating that this replica may be missing entries, and starts observing its catch-up.
+    pub(crate) fn note(&self, event: EventDetails) {
+        self.note_as_of(&self.view.raft_metrics(), event);
+    }
+
+    fn note_as_of(&self, raft: &RaftMetrics, event: EventDetails) {
+        self.events.note_with_log(raft.current_term, event, Some(recorded_log(raft)));
+        if since_absence(&self.events.all()).len() == 1 {
+            self.absent_after.send_replace(raft.last_log_index.unwrap_or(0));
+        }
+    }
+}
+
+/// The events of the unfinished catch-up, if any. It starts over at each return, but not if the quorum is lost again.
+fn since_absence(events: &[RaftEvent]) -> &[RaftEvent] {
+    let open = events.rsplit(|event| matches!(event.details, EventDetails::CaughtUp { .. })).next().unwrap_or_default();
+    let lost = || open.iter().position(|event| event.details == EventDetails::QuorumLost);
+    &open[open.iter().rposition(RaftEvent::is_return).or_else(lost).unwrap_or(open.len())..]
+}
+
+/// The job that records the end of each absence.
+pub(crate) struct CatchUpRecorder {
+    pub(crate) node: Arc<Node>,
+    pub(crate) absences: Arc<Absences>,
+    pub(crate) condition: Arc<Condition>,
+    pub(crate) events: Arc<Events>,
+}
+
+impl CatchUpRecorder {
+    /// Never returns.
+    pub(crate) async fn run(self) {
+        tokio::join!(self.note_signals(), self.record());
+    }
+
+    /// Records one [`CaughtUp`] event for the latest call of [`Absences::note`], in a loop.
+    async fn record(&self) {
+        let mut absences = self.absences.absent_after.subscribe();
+        loop {
+            let log_end = *absences.borrow_and_update();
+            tokio::select! {
+                biased;
+                _ = absences.changed() => continue,
+                result = self.observe(log_end) => self.events.note(self.node.view.status().term, EventDetails::CaughtUp { result }),
+            }
+            // `self.absences` keeps the sender alive.
+            let _ = absences.changed().await;
+        }
+    }
+
+    /// Waits until this replica, whose log ended at `log_end`, has applied the log of a working leader.
+    async fn observe(&self, mut log_end: u64) -> CaughtUp {
+        let mut metrics = self.node.view.raft.metrics();
+        let mut began = Instant::now();
+        let mut pause = RETRY_PAUSE_MIN;
+        let leader = loop {
+            if self.node.catch_up_with_log().await.is_ok()
+                && let Some(leader) = self.node.view.status().leader
+            {
+                break leader;
+            }
+            if self.node.view.hears_leader() {
+                sleep(pause).await;
+                pause = RETRY_PAUSE_MAX.min(2 * pause);
+            } else {
+                if let Ok(Err(_raft_has_stopped)) = timeout(LOOK_EVERY, metrics.changed()).await {
+                    std::future::pending::<()>().await;
+                }
+                // Waiting for a leader is not part of the catch-up.
+                began = Instant::now();
+                pause = RETRY_PAUSE_MIN;
+            }
+        };
+        let took_ms = began.elapsed().as_millis() as u64;
+        let index = self.node.state.applied_index();
+        let _no_installation = self.condition.installing.lock().await;
+        let mut by_snapshot = false;
+        for event in since_absence(&self.events.all()) {
+            match event.details {
+                EventDetails::Truncated { first, .. } => log_end = log_end.min(first.saturating_sub(1)),
+                EventDetails::SnapshotInstalled { index, .. } => {
+                    log_end = index;
+                    by_snapshot = true;
+                }
+                _ => {}
+            }
+        }
+        // A leader wrote its new entries itself.
+        let entries = if leader == self.node.view.id() { 0 } else { index.saturating_sub(log_end) };
+        CaughtUp { leader, by_snapshot, entries, index, took_ms }
+    }
+
+    /// Records when `bazaar cluster` isolates, heals or resumes this replica. The events are informational: Raft must
+    /// detect a fault from the silence. Returns immediately in any other cluster.
+    async fn note_signals(&self) {
+        let Some(mut is_isolated) = isolation::watch() else { return };
+        let Ok(mut resumed) = isolation::resumptions() else { return };
+        // Any thread may handle SIGCONT, so the signal can get here after the entries that waited in the socket have
+        // reached the log. An overdue timer fires before them, so it is the timer that samples the position.
+        let mut ticks = ticks(LOOK_EVERY);
+        let mut stall: Option<Stall> = None;
+        let is_recent = |stall: &Stall| stall.ended.elapsed() < SIGNAL_DELAY_MAX;
+        let sample = |length| Stall { ended: Instant::now(), length, raft: self.node.view.raft_metrics() };
+        loop {
+            tokio::select! {
+                biased;
+                due = ticks.tick() => {
+                    stall = stall.filter(is_recent);
+                    if due.elapsed() > stall.as_ref().map_or(LATE_MIN, |longest| longest.length) {
+                        stall = Some(sample(due.elapsed()));
+                    }
+                }
+                Some(()) = resumed.recv() => {
+                    let pause = stall.take().filter(is_recent).unwrap_or_else(|| sample(Duration::ZERO));
+                    self.absences.note_as_of(&pause.raft, EventDetails::Resumed);
+                }
+                Ok(()) = is_isolated.changed() => if *is_isolated.borrow_and_update() {
+                    self.events.note(self.node.view.status().term, EventDetails::Isolated);
+                } else {
+                    self.absences.note(EventDetails::Healed);
+                },
+            }
+        }
+    }
+}

@@ -1,0 +1,237 @@
+//! What a leader checks ten times a second: whether followers have fallen silent, whether an earlier leader left a
+//! membership change unfinished, and whether another replica should lead instead.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use bazaar_protocol::status::events::EventDetails;
+use bazaar_runtime::ticks;
+use openraft::async_runtime::watch::WatchReceiver;
+use parking_lot::Mutex;
+
+use super::{catch_up::Absences, log_purge::LogPurger};
+use crate::{
+    leadership::{
+        followers::{Contact, Followers},
+        frontends::Frontends,
+        heartbeats::Observation,
+        preference::{GAIN_MIN, Placement, Preference, TimerLag},
+        transfer::Transfers,
+        view::{ClusterView, lag_entries},
+    },
+    node::{Node, members::MemberChanges},
+    raft::{
+        events::Events,
+        log_store::LogStore,
+        types::{RaftId, RaftMetrics},
+    },
+    state_machine::condition::Condition,
+};
+
+const TICK_EVERY: Duration = Duration::from_millis(100);
+/// A follower that lags by more entries than this is not chosen as successor.
+const PREFERRED_LAG_ENTRIES_MAX: u64 = 100;
+/// Ticks between log size checks. The interval leaves time to delete the files of purged entries.
+const TICKS_PER_LOG_SIZE_CHECK: u64 = 100;
+/// A replica that has heard from no leader for this many ticks records the reason as an event. A normal election takes
+/// less time.
+const LEADERLESS_TICKS: u64 = 20;
+/// After this many ticks without a leader, a replica that reaches no majority records that. Its links need a moment to
+/// open after startup.
+const QUORUM_TICKS: u64 = 5;
+
+/// The job that runs these checks. It runs on every replica, because it also purges the log and reports a missing
+/// leader.
+pub(crate) struct LeaderDuties {
+    pub(crate) node: Arc<Node>,
+    pub(crate) view: Arc<ClusterView>,
+    pub(crate) transfers: Arc<Transfers>,
+    pub(crate) members: Arc<MemberChanges>,
+    pub(crate) purger: LogPurger,
+    pub(crate) frontends: Arc<Frontends>,
+    pub(crate) log: LogStore,
+    pub(crate) condition: Arc<Condition>,
+    pub(crate) events: Arc<Events>,
+    pub(crate) absences: Arc<Absences>,
+    /// How late this job's ticks are. The health report shows it.
+    pub(crate) timer_lag: Arc<Mutex<TimerLag>>,
+}
+
+impl LeaderDuties {
+    /// Runs a replica's periodic work every `TICK_EVERY`, forever. Every replica purges its log. A leader also tracks
+    /// its followers, and transfers leadership if another replica should lead. Any other replica reports a missing
+    /// leader.
+    pub(crate) async fn run(self) {
+        let mut ticks = ticks(TICK_EVERY);
+        let mut preference = Preference::default();
+        let mut placement = Placement::default();
+        let mut leaderless_ticks = 0;
+        let mut had_quorum = true;
+        for tick in 1_u64.. {
+            // A tick may have become due while this loop waited for a transfer. That time is not timer lag.
+            let idle_since = tokio::time::Instant::now();
+            let due = ticks.tick().await.max(idle_since);
+            self.timer_lag.lock().note(due.elapsed());
+            let report = self.view.raft.metrics().borrow_watched().clone();
+            self.purger.purge_log(&report).await;
+            if tick.is_multiple_of(TICKS_PER_LOG_SIZE_CHECK) {
+                self.purger.limit_log_size(&report).await;
+            }
+            let has_quorum = if report.state.is_leader() {
+                self.view.why_no_commit().is_none()
+                    || (had_quorum && Observation::of(&self.view, &self.log, &report).expects_commit())
+            } else {
+                self.view.hears_leader()
+                    || Observation::of(&self.view, &self.log, &report).reaches_quorum()
+                    || (had_quorum && leaderless_ticks < QUORUM_TICKS)
+            };
+            match (std::mem::replace(&mut had_quorum, has_quorum), has_quorum) {
+                (true, false) => self.absences.note(EventDetails::QuorumLost),
+                (false, true) => self.events.note(report.current_term, EventDetails::QuorumBack),
+                _ => {}
+            }
+            if report.state.is_leader() {
+                self.update_followers(&report);
+                leaderless_ticks = 0;
+                // Without a quorum these steps would only wait. A new leader must also commit an entry of its own term
+                // before it changes the membership.
+                if self.node.admit().is_ok() {
+                    self.members.finish_joint_membership().await;
+                    self.transfer_to_intact(&report).await;
+                    self.transfer_to_preferred(&report, &mut preference).await;
+                    self.transfer_to_reachable(&report).await;
+                }
+                self.transfer_to_closer(&report, &mut placement).await;
+            } else {
+                leaderless_ticks = if self.view.hears_leader() { 0 } else { leaderless_ticks + 1 };
+                if leaderless_ticks == LEADERLESS_TICKS {
+                    self.events.note(report.current_term, EventDetails::NoLeader { reason: self.view.why_no_leader() });
+                }
+                // Discard the leader state, which would be stale if this replica leads again.
+                self.frontends.reset();
+                preference = Preference::default();
+                placement.interrupt();
+                *self.view.followers.lock() = Followers::default();
+            }
+        }
+    }
+
+    /// If this leader has corrupt data or a full disk, transfers leadership to a healthy voter. A corrupt leader cannot
+    /// serve some reads or send a snapshot, and a full one would soon stop all writes.
+    async fn transfer_to_intact(&self, report: &RaftMetrics) {
+        if !self.condition.is_corrupt() && !self.condition.is_full() {
+            return;
+        }
+        let others = report.membership_config.voter_ids().filter(|id| *id != report.id);
+        if let Some(to) = others.filter(|id| self.can_lead(report, *id)).max() {
+            // A failure is recorded as an event, and a later tick retries.
+            let _ = self
+                .transfers
+                .transfer_to(to, if self.condition.is_corrupt() { "it has corrupt data" } else { "its disk is full" })
+                .await;
+        }
+    }
+
+    /// If the configuration prefers the highest id, transfers leadership to a voter with a higher id once it has been
+    /// healthy for a while.
+    async fn transfer_to_preferred(&self, report: &RaftMetrics, preference: &mut Preference) {
+        if !self.view.config.raft.leader_preference.is_highest() {
+            return;
+        }
+        if let Some(to) = preference.update(self.preferred(report), Instant::now()) {
+            // A failure is recorded as an event, and a later tick retries.
+            let _ = self.transfers.transfer_to(to, "the configuration prefers the highest id").await;
+        }
+    }
+
+    /// Transfers leadership to a replica that a frontend can reach, if no frontend can reach this one.
+    async fn transfer_to_reachable(&self, report: &RaftMetrics) {
+        // The replica may have been removed since its offer.
+        if let Some(to) = self.frontends.successor(Instant::now())
+            && report.membership_config.voter_ids().any(|voter| voter == to)
+            && self.view.why_not_working(report, to).is_none()
+        {
+            // A failure is recorded as an event, and the frontend retries.
+            let _ = self
+                .transfers
+                .transfer_to(to, "no frontend can reach the leader, but one can reach that replica")
+                .await;
+        }
+    }
+
+    /// Transfers leadership to a voter with a much shorter quorum round trip, unless the configuration sets a
+    /// preference.
+    async fn transfer_to_closer(&self, report: &RaftMetrics, placement: &mut Placement) {
+        if self.view.config.raft.leader_preference.is_highest() {
+            return;
+        }
+        let own = *self.view.peers.quorum_round_trip.lock();
+        // No other replica can be better by the minimum gain, so restart the wait for a transfer.
+        if own.is_some_and(|own| own < GAIN_MIN) {
+            return placement.interrupt();
+        }
+        let voters = report.membership_config.voter_ids().filter(|id| self.can_lead(report, *id));
+        let best = voters.filter_map(|id| Some((self.view.peers.get(id).status()?.quorum_round_trip?, id))).min();
+        // If a round trip is unknown, return without restarting the wait for a transfer. On a congested link, replies
+        // come in bursts, and a gap between them does not mean that the follower has become a worse choice.
+        let Some((own, (theirs, to))) = own.zip(best) else { return };
+        let timer_lag = *self.timer_lag.lock();
+        if placement.should_move(own, theirs, timer_lag, Instant::now()) {
+            let why = format!("it reaches a quorum in {} ms, the leader in {} ms", theirs.as_millis(), own.as_millis());
+            if own > Duration::from_millis(self.view.config.raft.quorum_ack_age_max_ms()) {
+                // This leader is so far from a quorum that trades barely progress. So skip the checks of a planned
+                // transfer, which protect in-flight trades but take several round trips.
+                return self.transfers.resign_for(to, &why).await;
+            }
+            // A failure is recorded as an event, and a later tick retries.
+            let _ = self.transfers.transfer_to(to, &why).await;
+        }
+    }
+
+    /// Updates the leader's view of its followers, and records an event for each one that was lost or recovered.
+    fn update_followers(&self, report: &RaftMetrics) {
+        let mut followers = self.view.followers.lock();
+        followers.sample(report.last_log_index.unwrap_or(0), Instant::now());
+        let members = report.membership_config.membership().nodes().map(|(id, _)| *id).filter(|id| *id != report.id);
+        // A leader that sends no heartbeats gets no replies, and can judge a follower only by its link.
+        let responds = |id| {
+            self.view.responded_recently(report, id)
+                || (!self.view.sends_heartbeats() && self.view.peers.get(id).status().is_some())
+        };
+        let responds: Vec<(RaftId, bool)> = members.map(|id| (id, responds(id))).collect();
+        let contacts = followers.update_contacts(&responds, Instant::now());
+        drop(followers);
+        for contact in contacts {
+            let event = match contact {
+                Contact::Lost(id) => {
+                    EventDetails::FollowerLost { replica: id.replica, reason: self.view.why_silent(report, id) }
+                }
+                Contact::Back(id, after) => {
+                    EventDetails::FollowerBack { replica: id.replica, silent_ms: after.as_millis() as u64 }
+                }
+            };
+            self.events.note(report.current_term, event);
+        }
+    }
+
+    /// The voter that should lead if the configuration prefers the highest id: the highest-numbered eligible voter.
+    /// `None` if no such voter has a higher number than this replica.
+    fn preferred(&self, report: &RaftMetrics) -> Option<RaftId> {
+        report
+            .membership_config
+            .voter_ids()
+            .filter(|id| id.replica > self.view.id() && self.can_lead(report, *id))
+            .max()
+    }
+
+    /// Whether the leader may choose the voter `id` as its successor. The voter must be another replica, be nearly
+    /// caught up, and be healthy, and frontends must not have failed to reach it recently.
+    fn can_lead(&self, report: &RaftMetrics, id: RaftId) -> bool {
+        lag_entries(report, id).is_some_and(|lag| lag <= PREFERRED_LAG_ENTRIES_MAX)
+            && id != report.id
+            && self.transfers.is_fit_to_lead(report, id)
+            && !self.frontends.is_avoided(id, Instant::now())
+    }
+}
