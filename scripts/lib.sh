@@ -225,7 +225,7 @@ browser_packages=(chromium chromium-driver fonts-dejavu-core)
 # For scripts that start a new cluster: removes the caller's settings for another one.
 forget_settings() {
   local name
-  for name in ${!BAZAAR_*}; do unset "$name"; done
+  for name in ${!BAZAAR_*} ${!OTEL_*} RUST_LOG; do unset "$name"; done
 }
 
 programs=(bazaar bazaar-catalog bazaar-frontend bazaar-order-raft)

@@ -104,10 +104,10 @@ async fn serve_replica(
                 }
                 Some((ReplicaToCatalog::Batch { batch, commit_time }, cause)) => {
                     let cluster = Arc::clone(link.cluster());
-                    changes.push(cause.scope(catalog.publish(cluster, batch, commit_time)).boxed());
+                    changes.push(cause.scope("publish", catalog.publish(cluster, batch, commit_time)).boxed());
                 }
                 Some((ReplicaToCatalog::Announce(announcement), cause)) => {
-                    cause.scope(async { catalog.announce(announcement, link.sender()) }).await;
+                    cause.scope("announce", async { catalog.announce(announcement, link.sender()) }).await;
                 }
                 Some((ReplicaToCatalog::Inventory(snapshot), _)) => {
                     changes.push(catalog.replace(Arc::clone(link.cluster()), snapshot).boxed());

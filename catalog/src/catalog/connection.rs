@@ -36,7 +36,7 @@ impl Catalog {
         self.tasks.spawn(self.shutdown.clone().run_until_cancelled_owned(async move {
             while let Some((message, cause)) = link.receive().await {
                 // `cause` is the client request, if any, that led to the message. Logs and traces refer to it.
-                let stays_open = cause.scope(async { catalog.handle(cache, &link, message) }).await;
+                let stays_open = cause.scope("lookup", async { catalog.handle(cache, &link, message) }).await;
                 if !stays_open {
                     break;
                 }

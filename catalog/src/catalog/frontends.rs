@@ -17,7 +17,8 @@ use bazaar_protocol::{
     delay_budget::{DelayBudget, Holder},
     internal::{CatalogToFrontend, InvalidatedStocks},
 };
-use bazaar_runtime::{RequestContext, http::fair::Client, link::LinkSender, telemetry::traces::Span};
+use bazaar_runtime::{RequestContext, http::fair::Client, link::LinkSender, telemetry::traces};
+use tracing::Span;
 
 use crate::{
     metrics,
@@ -123,11 +124,13 @@ impl Frontends {
         }
     }
 
-    /// Sends invalidations. If the current request is traced, returns the span in which the frontends handle them.
-    pub(super) fn invalidate(&self, invalidations: Vec<(CacheId, InvalidatedStocks)>) -> Option<Span> {
+    /// Sends invalidations. Returns the span in which the frontends handle them.
+    pub(super) fn invalidate(&self, invalidations: Vec<(CacheId, InvalidatedStocks)>) -> Span {
         let context = RequestContext::current().filter(|_| !invalidations.is_empty());
-        let span = Span::call("invalidate", context.as_ref().and_then(|context| context.trace.clone()));
-        let context = context.map(|context| context.within(span.as_ref()));
+        let span = traces::continued(context.as_ref().and_then(|context| context.trace.as_ref()), || {
+            tracing::debug_span!("invalidate", otel.kind = "client")
+        });
+        let context = context.map(|context| context.within(&span));
         for (cache, stocks) in invalidations {
             self.send(cache, &CatalogToFrontend::Invalidate(stocks), context.as_ref());
         }

@@ -361,7 +361,7 @@ impl Catalog {
     /// until each one acknowledges or loses its lease. Returns how long it waited for frontends.
     async fn expose(&self, change: Change) -> Duration {
         let started = std::time::Instant::now();
-        let mut span = None;
+        let mut span = tracing::Span::none();
         // Step 1: make the change pending, and send an invalidation to each frontend that may cache its stocks.
         let waits_for_acks = self.update(|mirror, frontends, now| {
             span = frontends.invalidate(mirror.begin(change));

@@ -17,13 +17,14 @@ use bazaar_runtime::{
     CallError, Clock, RequestContext,
     http::fair::Share,
     link::{Dialer, LinkSender, directory::Directory, replicas::Replicas},
-    telemetry::{request_log, traces::Span},
+    telemetry::{request_log, traces},
 };
 use bazaar_shop::Operation;
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use tokio::sync::{mpsc, oneshot};
+use tracing::Span;
 
 use super::{
     SharedOutages,
@@ -132,6 +133,8 @@ pub(super) struct PendingResponse<I: Item> {
     arrived: Instant,
     /// For logs and traces.
     context: Option<RequestContext>,
+    /// Lasts until the response.
+    span: Span,
     /// The context of the last call that contained this request.
     shared: Option<Arc<RequestContext>>,
     /// The number of calls that have contained this request.
@@ -145,17 +148,17 @@ impl<I: Item> PendingResponse<I> {
     /// Creates the record for the request that the current task serves. The response will be sent to `reply`.
     pub(super) fn new(reply: Reply<Vec<I::Response>>, places: Share) -> Self {
         let context = RequestContext::current();
-        Self { arrived: Instant::now(), context, shared: None, attempts: 0, reply, _places: places }
+        let span = traces::continued(context.iter().flat_map(|it| &it.trace), || tracing::debug_span!("gateway"));
+        Self { arrived: Instant::now(), context, span, shared: None, attempts: 0, reply, _places: places }
     }
 
-    /// Logs slow and failed requests, and ends their spans. The log line correlates the client's request ID with the
-    /// call ID, which the leader and the catalog log.
+    /// Logs slow and failed requests, and links their spans to that of the call. The log line correlates the client's
+    /// request ID with the call ID, which the leader and the catalog log.
     fn log_result(&self, error: Option<&ApiError>) {
         let Some(context) = &self.context else { return };
         let took = self.arrived.elapsed();
-        if let Some(trace) = &context.trace {
-            let shared = self.shared.as_ref().and_then(|shared| shared.trace.as_ref());
-            Span::note("gateway", trace, took, shared);
+        if let Some(call) = self.shared.as_ref().and_then(|shared| shared.trace.as_ref()) {
+            traces::link(&self.span, call);
         }
         if self.attempts == 0 {
             // The request was never sent to a leader, so the HTTP server's own log line is sufficient.
@@ -178,7 +181,7 @@ impl<I: Item> PendingResponse<I> {
 
 /// Ends the span of a finished call to `leader`, and logs the `error` if the call has failed. `shared` is the context
 /// that the requests in the call have in common.
-fn end_call(span: Option<Span>, leader: ReplicaId, shared: Option<&RequestContext>, error: Option<&CallError>) {
+fn end_call(span: Span, leader: ReplicaId, shared: Option<&RequestContext>, error: Option<&CallError>) {
     let failure = error.map(ToString::to_string);
     if let Some(error) = &failure
         && request_log::may_log()
@@ -186,11 +189,9 @@ fn end_call(span: Option<Span>, leader: ReplicaId, shared: Option<&RequestContex
         let request = shared.map(|context| context.id.as_str());
         tracing::info!(request, error, leader, "a call to the leader failed; retrying");
     }
-    let Some(mut span) = span else { return };
-    span.set("bazaar.leader", leader.to_string());
-    span.set("request.id", shared.map_or("", |context| context.id.as_str()).to_owned());
+    span.record("bazaar.leader", leader.cast_signed());
     if let Some(error) = failure {
-        span.fail(error);
+        traces::fail(&span, error);
     }
 }
 
@@ -358,15 +359,18 @@ impl GatewayTask {
         }
     }
 
-    /// Creates the request context for a call that combines the requests `works`, and a span if one of them is traced.
+    /// Creates the request context for a call that combines the requests `works`, and the span of that call.
     /// Also counts the attempt for each of these requests.
-    fn share<I: SentItem>(&mut self, works: &[WorkId]) -> (Option<Arc<RequestContext>>, Option<Span>) {
+    fn share<I: SentItem>(&mut self, works: &[WorkId]) -> (Option<Arc<RequestContext>>, Span) {
         let pending = I::pending(self);
         let context_of = |work: &WorkId| pending.get(work).and_then(|pending| pending.context.as_ref());
-        let traces = works.iter().filter_map(context_of).filter_map(|context| context.trace.clone());
-        let span = Span::call("call the order leader", traces);
+        let parents = works.iter().filter_map(context_of).filter_map(|context| context.trace.as_ref());
+        let create = || {
+            tracing::debug_span!("call the order leader", otel.kind = "client", bazaar.leader = tracing::field::Empty)
+        };
+        let span = traces::continued(parents, create);
         let first = works.first().and_then(context_of);
-        let shared = first.map(|first| Arc::new(RequestContext::shared(first, works.len() - 1, span.as_ref())));
+        let shared = first.map(|first| Arc::new(RequestContext::shared(first, works.len() - 1, &span)));
         if let Some(shared) = &shared
             && tracing::enabled!(tracing::Level::DEBUG)
         {

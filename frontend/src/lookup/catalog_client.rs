@@ -16,7 +16,7 @@ use bazaar_runtime::{
     CallError, Caller, RequestContext, RequestId,
     http::{extract::named_cluster, fair::Pool},
     process::open_files,
-    telemetry::traces::{Span, TRACEPARENT},
+    telemetry::traces,
 };
 use bazaar_shop::Rejection;
 use bytes::Bytes;
@@ -176,9 +176,10 @@ impl CatalogClient {
         let _turn = self.requests.take(1).await.ok_or_else(|| unavailable(&"too many lookups are waiting"))?;
         let url = self.caller.url(&self.address, path);
         let mut request = self.caller.http().get(url).header(headers::REQUEST_ID, id.0.clone());
-        let span = Span::call("call the catalog", RequestContext::current().and_then(|context| context.trace));
-        if let Some(span) = &span {
-            request = request.header(TRACEPARENT, span.point().header());
+        let parent = RequestContext::current().and_then(|context| context.trace);
+        let span = traces::continued(&parent, || tracing::debug_span!("call the catalog", otel.kind = "client"));
+        for (name, value) in traces::sampled(&span).iter().flat_map(traces::inject) {
+            request = request.header(name, value);
         }
         let mut response = unless_stalled(request.send()).await?;
         let length = response.content_length().and_then(|length| length.try_into().ok()).unwrap_or(0);

@@ -19,12 +19,13 @@ use bazaar_protocol::{
 use bazaar_runtime::{
     RequestContext, RequestId,
     link::{Dialer, Link, replicas::Replicas},
-    telemetry::traces::Span,
+    telemetry::traces,
     ticks,
 };
 use bazaar_shop::Stock;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
+use tracing::Span;
 
 use crate::lookup::{
     Lookups,
@@ -129,7 +130,7 @@ impl LinkTask {
                         lookups.is_refused.store(wants_lease && lease.is_none(), Ordering::Relaxed);
                     }
                     Some((CatalogToFrontend::Invalidate(stocks), cause)) => {
-                        let acknowledgement = cause.scope(async { invalidate(lookups, &stocks) }).await;
+                        let acknowledgement = cause.scope("invalidate", async { invalidate(lookups, &stocks) }).await;
                         link.send(&acknowledgement, None);
                         (self.on_change)();
                     }
@@ -196,10 +197,11 @@ fn complete(lookups: &Lookups, queued: QueuedFetch, reading: &Reading<Option<Sto
 }
 
 /// Sends lookups in one message, and returns the span that their traces share.
-fn send_fetches(link: &CatalogLink, queued: &[QueuedFetch]) -> Option<Span> {
+fn send_fetches(link: &CatalogLink, queued: &[QueuedFetch]) -> Span {
     let mut contexts = queued.iter().filter_map(|queued| queued.context.as_ref());
-    let span = Span::call("call the catalog", contexts.clone().filter_map(|context| context.trace.clone()));
-    let shared = contexts.next().map(|first| RequestContext::shared(first, queued.len() - 1, span.as_ref()));
+    let parents = contexts.clone().filter_map(|context| context.trace.as_ref());
+    let span = traces::continued(parents, || tracing::debug_span!("call the catalog", otel.kind = "client"));
+    let shared = contexts.next().map(|first| RequestContext::shared(first, queued.len() - 1, &span));
     link.send(&FrontendToCatalog::Fetch(queued.iter().map(|queued| queued.fetch).collect()), shared.as_ref());
     span
 }

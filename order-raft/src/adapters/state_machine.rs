@@ -12,12 +12,13 @@ use std::{
 };
 
 use anyhow::Context;
-use bazaar_runtime::telemetry::traces::Span;
+use bazaar_runtime::telemetry::traces;
 use futures::{Stream, StreamExt};
 use openraft::{
     EntryPayload, RaftSnapshotBuilder,
     storage::{EntryResponder, RaftStateMachine, Snapshot},
 };
+use tracing::Span;
 
 use crate::{
     metrics::APPLY_SECONDS,
@@ -81,11 +82,11 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             for (entry, responder) in chunk {
                 let started = Instant::now();
                 // `apply` returns one result for each entry, so here exactly one.
-                let response = self.state.apply(&[&entry]).map_err(io::Error::other)?.remove(0);
+                let response =
+                    span_of(&entry).in_scope(|| self.state.apply(&[&entry])).map_err(io::Error::other)?.remove(0);
                 let elapsed = started.elapsed();
                 self.busy += elapsed;
                 APPLY_SECONDS.histogram().record(elapsed);
-                record_span(&entry, elapsed);
                 if let Some(responder) = responder {
                     responder.send(response);
                 }
@@ -166,13 +167,10 @@ fn snapshot(position: LastApplied, path: PathBuf) -> StateSnapshot {
     Snapshot { meta, snapshot: SnapshotDir { path } }
 }
 
-/// Adds a span to the trace of the entry, if it has one.
-fn record_span(entry: &Entry, elapsed: Duration) {
-    if let EntryPayload::Normal(LogCommand { context: Some(context), .. }) = &entry.payload
-        && let Some(trace) = &context.trace
-    {
-        Span::note("apply", trace, elapsed, None);
-    }
+/// Starts the span for applying `entry`, if it has a trace. Only the leader's own copy of an entry has one.
+fn span_of(entry: &Entry) -> Span {
+    let EntryPayload::Normal(LogCommand { context: Some(context), .. }) = &entry.payload else { return Span::none() };
+    traces::continued(&context.trace, || tracing::debug_span!("apply"))
 }
 
 /// Runs `work` on a thread that may block. An error that contains no [`Fault`] becomes one of the kind `Io`.

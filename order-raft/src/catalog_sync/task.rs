@@ -13,13 +13,14 @@ use bazaar_protocol::{
 };
 use bazaar_runtime::{
     Clock, RequestContext, offload,
-    telemetry::{request_log, traces::Span},
+    telemetry::{request_log, traces},
     ticks,
 };
 use futures::future::OptionFuture;
 use openraft::EntryPayload;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
+use tracing::Span;
 
 use crate::{
     catalog_sync::{
@@ -63,7 +64,7 @@ struct SentBatch {
     through: u64,
     sent_at: Instant,
     context: Option<RequestContext>,
-    span: Option<Span>,
+    span: Span,
 }
 
 /// The state of a running [`PublishTask`].
@@ -318,8 +319,9 @@ impl Publishing {
     /// Sends a batch of changes to the catalog. `contexts` are the requests that wait for it; the call appears in their
     /// traces.
     fn send_batch(&mut self, batch: PublishBatch, contexts: &[Arc<RequestContext>]) {
-        let span = Span::call("publish", contexts.iter().filter_map(|context| context.trace.clone()));
-        let context = contexts.first().map(|first| RequestContext::shared(first, contexts.len() - 1, span.as_ref()));
+        let parents = contexts.iter().filter_map(|context| context.trace.as_ref());
+        let span = traces::continued(parents, || tracing::debug_span!("publish", otel.kind = "client"));
+        let context = contexts.first().map(|first| RequestContext::shared(first, contexts.len() - 1, &span));
         let previous = batch.previous;
         let through = batch.through;
         let has_changes = !batch.changes.is_empty();
@@ -353,8 +355,8 @@ impl Publishing {
         let Some(SentBatch { previous, through, sent_at, context, span }) = self.sent.take() else { return };
         let took = sent_at.elapsed();
         metrics::PUBLISH_SECONDS.histogram().record(took);
-        if let (Some(mut span), Some(error)) = (span, error) {
-            span.fail(error);
+        if let Some(error) = error {
+            traces::fail(&span, error);
         }
         if (error.is_some() || request_log::is_slow(took)) && request_log::may_log() {
             tracing::warn!(

@@ -126,7 +126,10 @@ impl LinkedClient {
                 }
                 ToReplica::Lead | ToReplica::Found { .. } => {}
                 ToReplica::Leave => break LinkState::Stopped,
-                ToReplica::Submit(..) | ToReplica::Read(..) => calls.push(cause.scope(self.execute(message))),
+                ToReplica::Submit(..) | ToReplica::Read(..) => {
+                    let name = if matches!(message, ToReplica::Read(..)) { "read" } else { "submit" };
+                    calls.push(cause.scope(name, self.execute(message)));
+                }
             }
         };
         self.note(public, last_state);

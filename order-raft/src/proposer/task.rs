@@ -3,12 +3,13 @@
 use std::{collections::BTreeMap, pin::pin, sync::Arc, time::Instant};
 
 use bazaar_protocol::{ApiError, CommitStatus, ErrorKind, internal::Submitted};
-use bazaar_runtime::{RequestContext, telemetry::traces::Span};
+use bazaar_runtime::{RequestContext, telemetry::traces};
 use bazaar_shop::{Command, Operation};
 use futures::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use openraft::errors::{ClientWriteError, RaftError};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
+use tracing::Span;
 
 use crate::{
     adapters::OrderRaft,
@@ -171,19 +172,7 @@ impl ProposerTask {
         // The leader writes the time into the entry, so that all replicas store the same time for these operations.
         let time = self.clock.now();
         let command = LogCommand::encode(&Command { version: self.state.cluster_version(), time, operations });
-        let span = Span::part("propose", contexts.iter().filter_map(|context| context.trace.clone()));
-        let shared = contexts.first().map(|first| RequestContext::shared(first, contexts.len() - 1, span.as_ref()));
-        if let Some(shared) = &shared
-            && contexts.len() > 1
-        {
-            for context in &contexts {
-                tracing::debug!(
-                    request = context.id.as_str(),
-                    sent_as = shared.id.as_str(),
-                    "request shares a log entry"
-                );
-            }
-        }
+        let (span, shared) = begin_propose(&contexts);
         let command = command.with_context(shared);
         let raft = self.raft.clone();
         let catalog = Arc::clone(&self.catalog);
@@ -205,12 +194,28 @@ impl ProposerTask {
     }
 }
 
-/// Ends the trace span of a proposal, if it has one, with the entry's log index or the error.
-fn end_propose(span: Option<Span>, result: &ProposalResult) {
-    let Some(mut span) = span else { return };
+/// Starts the span of a proposal for requests with these `contexts`, and returns the context that they now share.
+fn begin_propose(contexts: &[RequestContext]) -> (Span, Option<RequestContext>) {
+    let parents = contexts.iter().filter_map(|context| context.trace.as_ref());
+    let span = traces::continued(parents, || tracing::debug_span!("propose", bazaar.log_index = tracing::field::Empty));
+    let shared = contexts.first().map(|first| RequestContext::shared(first, contexts.len() - 1, &span));
+    if let Some(shared) = &shared
+        && contexts.len() > 1
+    {
+        for context in contexts {
+            tracing::debug!(request = context.id.as_str(), sent_as = shared.id.as_str(), "request shares a log entry");
+        }
+    }
+    (span, shared)
+}
+
+/// Ends the span of a proposal, with the entry's log index or the error.
+fn end_propose(span: Span, result: &ProposalResult) {
     match result {
-        Ok((index, _)) => span.set("bazaar.log_index", i64::try_from(*index).unwrap_or(i64::MAX)),
-        Err(error) => span.fail(error.to_string()),
+        Ok((index, _)) => {
+            span.record("bazaar.log_index", index.cast_signed());
+        }
+        Err(error) => traces::fail(&span, error),
     }
 }
 

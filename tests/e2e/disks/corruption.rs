@@ -186,7 +186,7 @@ async fn a_replica_with_other_orders_stops_serving_until_it_is_replaced() -> Res
         cluster.wait_status("cannot lose another replica; replica 1 has different orders than the majority").await?;
     }
     ensure!(metrics(&cluster, 1).await?.contains("bazaar_order_diverged 1"));
-    cluster.wait_logged(name, "ERROR replica 1 has different orders").await?;
+    cluster.wait_logged(name, "repair: replica 1 has different orders").await?;
     check_error(
         &cluster.get(&format!("{}/orders/1", cluster.url_of(name))).await?,
         ErrorKind::NoLeader,

@@ -36,7 +36,7 @@ async fn unwritable_logs_and_traces_do_not_block_processes() -> Result<()> {
             pipe.to_str().context("the path is not UTF-8")?
         };
         let command = format!("exec \"$@\" 2>'{log}'");
-        let prefix = ["env", &endpoint, "BAZAAR_TRACE_RATIO=1", "sh", "-c", &command, "sh"];
+        let prefix = ["env", &endpoint, "sh", "-c", &command, "sh"];
         cluster.launch_wrapped(&prefix, name, true)?;
     }
     cluster.wait_all_ready().await?;

@@ -138,7 +138,7 @@ async fn a_wiped_replica_does_not_vote_even_after_another_init() -> Result<()> {
     fs::remove_dir_all(cluster.data(Name::Replica(2)))?;
     cluster.launch(Name::Replica(2), false)?;
     cluster.wait_role(2, "joining").await?;
-    cluster.launch_wrapped(&["env", "BAZAAR_LOG=info,openraft=info"], Name::Replica(3), false)?;
+    cluster.launch_wrapped(&["env", "RUST_LOG=info,openraft=info"], Name::Replica(3), false)?;
     // It retries, so a second request shows that the first one failed.
     wait_until("replica 3 asks for votes a second time", || async {
         let log = cluster.process(Name::Replica(3)).ok()?.output();

@@ -20,6 +20,7 @@ use tokio::net::TcpListener;
 
 const TRACE: &str = "0af7651916cd43dd8448eb211c80319c";
 const CLIENT_SPAN: &str = "b7ad6b7169203331";
+const STATE: &str = "vendor=value";
 
 /// Service name and span.
 type Spans = Arc<Mutex<Vec<(String, Span)>>>;
@@ -67,7 +68,7 @@ async fn trade(cluster: &Cluster, id: &str, traceparent: Option<String>) -> Resu
     let body = json!({ "name": "S1", "type": "buy", "quantity": 1 });
     let mut request = cluster.client().post(format!("{}/orders", cluster.url())).header("X-Request-Id", id).json(&body);
     if let Some(header) = traceparent {
-        request = request.header("traceparent", header);
+        request = request.header("traceparent", header).header("tracestate", STATE);
     }
     ensure!(request.send().await?.status() == StatusCode::OK, "the trade failed");
     Ok(())
@@ -93,7 +94,9 @@ async fn a_trade_is_one_trace_across_three_processes() -> Result<()> {
     let endpoint = format!("OTEL_EXPORTER_OTLP_ENDPOINT={endpoint}");
     let mut cluster = Cluster::prepare("")?;
     // Requests without a trace are not sampled, so the collector gets only the trade below.
-    cluster.launch_all_with_env(&[&endpoint, "BAZAAR_TRACE_RATIO=0", "OTEL_BSP_SCHEDULE_DELAY=50"]).await?;
+    cluster
+        .launch_all_with_env(&[&endpoint, "OTEL_TRACES_SAMPLER=parentbased_always_off", "OTEL_BSP_SCHEDULE_DELAY=50"])
+        .await?;
     trade(&cluster, "untraced", None).await?;
     // The trade invalidates the stock only if a frontend may have cached it.
     wait_until("the frontend has cached the stock", || async {
@@ -103,21 +106,23 @@ async fn a_trade_is_one_trace_across_three_processes() -> Result<()> {
     .await?;
     trade(&cluster, "traced", Some(format!("00-{TRACE}-{CLIENT_SPAN}-01"))).await?;
     let wanted = [
-        ("bazaar-frontend", "request"),
+        ("bazaar-frontend", "POST /orders"),
         ("bazaar-frontend", "gateway"),
         ("bazaar-frontend", "call the order leader"),
-        ("bazaar-order-raft", "request"),
+        ("bazaar-order-raft", "submit"),
         ("bazaar-order-raft", "propose"),
         ("bazaar-order-raft", "apply"),
         ("bazaar-order-raft", "publish"),
-        ("bazaar-catalog", "request"),
+        ("bazaar-catalog", "publish"),
         ("bazaar-catalog", "invalidate"),
+        ("bazaar-frontend", "invalidate"),
     ];
     let found = wait_for(&spans, TRACE, &wanted).await?;
     let own: BTreeSet<String> = found.iter().map(|(_, span)| hex(&span.span_id)).collect();
     for (service, span) in &found {
         let parent = hex(&span.parent_span_id);
         ensure!(parent == CLIENT_SPAN || own.contains(&parent), "{service}: '{}' has an unknown parent", span.name);
+        assert_eq!(span.trace_state, STATE, "{service}: {}", span.name);
     }
     let ids: BTreeSet<String> = found.iter().filter_map(|(_, span)| text(&span.attributes, "request.id")).collect();
     assert_eq!(ids, BTreeSet::from(["traced".to_owned()]));
@@ -127,18 +132,22 @@ async fn a_trade_is_one_trace_across_three_processes() -> Result<()> {
 }
 
 #[tokio::test]
-async fn traces_are_sent_before_the_process_exits() -> Result<()> {
+async fn traces_are_sent_before_the_process_exits_unless_the_caller_has_not_sampled_them() -> Result<()> {
     let (endpoint, spans) = collector().await?;
     let endpoint = format!("OTEL_EXPORTER_OTLP_ENDPOINT={endpoint}");
     let mut cluster = Cluster::prepare("")?;
     // The interval is an hour, so traces are only sent at exit.
-    cluster.launch_all_with_env(&[&endpoint, "BAZAAR_TRACE_RATIO=1", "OTEL_BSP_SCHEDULE_DELAY=3600000"]).await?;
+    cluster.launch_all_with_env(&[&endpoint, "OTEL_BSP_SCHEDULE_DELAY=3600000"]).await?;
     trade(&cluster, "chosen", None).await?;
+    trade(&cluster, "declined", Some(format!("00-{TRACE}-{CLIENT_SPAN}-00"))).await?;
     cluster.stop(Name::Frontend(1)).await?;
     let spans = spans.lock();
     let is_own = |span: &Span| text(&span.attributes, "request.id").as_deref() == Some("chosen");
     let root = spans.iter().find(|(_, span)| span.parent_span_id.is_empty() && is_own(span));
     let (service, root) = root.context("the trade started no trace")?;
-    assert_eq!((service.as_str(), root.name.as_str()), ("bazaar-frontend", "request"));
+    assert_eq!((service.as_str(), root.name.as_str()), ("bazaar-frontend", "POST /orders"));
+    assert_eq!(text(&root.attributes, "http.route").as_deref(), Some("/orders"));
+    let is_declined = |span: &Span| text(&span.attributes, "request.id").as_deref() == Some("declined");
+    ensure!(!spans.iter().any(|(_, span)| is_declined(span)), "a request with an unsampled parent was traced");
     Ok(())
 }

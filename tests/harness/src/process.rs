@@ -57,9 +57,9 @@ pub fn binary(name: &str) -> PathBuf {
 }
 
 /// The binaries inherit the environment, so a setting such as `BAZAAR_URL` could send a test's trades to a real
-/// cluster.
+/// cluster, and `RUST_LOG` could hide a log line for which a test waits.
 fn refuse_settings() -> Result<()> {
-    match env::vars_os().find(|(name, _)| name.as_encoded_bytes().starts_with(b"BAZAAR_")) {
+    match env::vars_os().find(|(name, _)| name.as_encoded_bytes().starts_with(b"BAZAAR_") || name == "RUST_LOG") {
         Some((name, _)) => bail!("{} is set; unset it, or use scripts/test, which ignores it", name.display()),
         None => Ok(()),
     }

@@ -392,8 +392,7 @@ mod tests {
                 let servers = ["BAZAAR_FRONTEND_", "BAZAAR_CATALOG_", "BAZAAR_ORDER_"];
                 assert!(!servers.iter().any(|prefix| name.starts_with(prefix)), "{name} configures a server");
                 assert!(
-                    !["BAZAAR_LOG", "BAZAAR_LOG_FORMAT", "BAZAAR_CLUSTER", "BAZAAR_PROCESS", "BAZAAR_CHECKOUT"]
-                        .contains(&name),
+                    !["BAZAAR_LOG_FORMAT", "BAZAAR_CLUSTER", "BAZAAR_PROCESS", "BAZAAR_CHECKOUT"].contains(&name),
                     "{name} is in use"
                 );
             }

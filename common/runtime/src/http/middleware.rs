@@ -1,4 +1,5 @@
-//! Everything that happens to a request before and after the router: checks, request ids, traces, logs and error formats.
+//! Everything that happens to a request before and after the router: checks, request ids, traces, logs and error
+//! formats.
 //!
 //! These steps are one service around the router, not a stack of layers. axum boxes each layer and clones it with all
 //! inner ones for every request, which costs more than a cached lookup itself (ADR 0009). Add a new step to
@@ -9,7 +10,7 @@ use std::{panic::AssertUnwindSafe, pin::pin, sync::Arc, time::Instant};
 use axum::{
     Extension, Router,
     extract::Request,
-    http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header},
+    http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header},
     middleware::{Next, from_fn},
     response::{IntoResponse, Response},
 };
@@ -17,7 +18,7 @@ use bazaar_protocol::{ApiError, ErrorKind, api::headers};
 use futures::FutureExt;
 use hyper::body::Incoming;
 use tower_service::Service;
-use tracing::Instrument;
+use tracing::{Instrument, Span, field::Empty};
 
 use crate::{
     http::{
@@ -35,8 +36,8 @@ use crate::{
     },
     telemetry::{
         request_context::{RequestContext, RequestId},
-        request_log::{RequestSummary, log_request},
-        traces::{Span, TracePoint},
+        request_log::{RequestSummary, log_request, shortened},
+        traces,
     },
 };
 
@@ -49,6 +50,8 @@ const REQUEST_ID_BYTES_MAX: usize = 128;
 /// How much longer a request id may be on an internal listener, where [`RequestId::shared_with`] may have added
 /// suffixes to it.
 const SHARED_WITH_BYTES_MAX: usize = 64;
+/// OpenTelemetry's name for a method that the server does not know.
+const OTHER_METHOD: &str = "_OTHER";
 
 /// The extra middleware steps of a public listener.
 pub trait PublicPolicy: Send + Sync + 'static {
@@ -128,29 +131,30 @@ impl HttpService {
         let wants_problem = accepts_problem(request.headers());
         // A chunked request closes its connection after the response; see below.
         let is_chunked = request.headers().contains_key(header::TRANSFER_ENCODING);
-        let span = self.start_span(&request);
-        let context = RequestContext::of(self.request_id(request.headers())).within(span.as_ref());
+        let id = self.request_id(request.headers());
+        let span = self.start_span(&request, &id);
+        let context = RequestContext::of(id).within(&span);
 
         let framing = framing::check(&request);
-        let mut response =
-            if let Err(error) = framing.map_err(ApiError::invalid).and_then(|()| self.check_head(&request, hosts)) {
-                let response = reject(error, &request);
-                // Dropping the request sends its body to `unread_body`, which discards it below.
-                drop(request);
-                response
-            } else {
-                let (mut routes, client) = self.admit(&mut request);
-                let log_span = tracing::debug_span!("request", id = context.id.as_str(), %method, path = uri.path());
-                // Pinned here, so that the wrappers below copy a pointer instead of the whole request.
-                let handler = pin!(routes.call(request));
-                match context.scope(client.scope(AssertUnwindSafe(handler).catch_unwind().instrument(log_span))).await {
-                    Ok(Ok(response)) => response,
-                    // The panic hook has logged the cause. Only this request fails, and the connection stays usable.
-                    Err(_panic) => {
-                        ApiFailure::new(ErrorKind::Internal, "internal error; see this service's log").into_response()
-                    }
+        let mut response = if let Err(error) =
+            framing.map_err(ApiError::invalid).and_then(|()| self.check_head(&request, hosts))
+        {
+            let response = reject(error, &request);
+            // Dropping the request sends its body to `unread_body`, which discards it below.
+            drop(request);
+            response
+        } else {
+            let (mut routes, client) = self.admit(&mut request);
+            // Pinned here, so that the wrappers below copy a pointer instead of the whole request.
+            let handler = pin!(routes.call(request));
+            match context.scope(client.scope(AssertUnwindSafe(handler).catch_unwind().instrument(span.clone()))).await {
+                Ok(Ok(response)) => response,
+                // The panic hook has logged the cause. Only this request fails, and the connection stays usable.
+                Err(_panic) => {
+                    ApiFailure::new(ErrorKind::Internal, "internal error; see this service's log").into_response()
                 }
-            };
+            }
+        };
 
         // The bytes after an ambiguous request may be a smuggled request. That includes every chunked request: if it
         // has a `Content-Length` too, hyper removes that header before we can see it (RFC 9112, section 6.1). After an
@@ -164,15 +168,13 @@ impl HttpService {
 
         let is_public = self.is_public();
         let took = started.elapsed();
-        let summary = RequestSummary { is_public, method: method.as_str(), path: uri.path(), took };
+        let summary = RequestSummary { is_public, method: known_method(&method), path: uri.path(), took };
         log_request(&context, &summary, &response);
         if let StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN = response.status() {
             let reason = response.extensions().get::<ApiError>().map_or("", |error| &error.message);
             audit::log_refusal(remote, format_args!("{method} {}", uri.path()), reason);
         }
-        if let Some(span) = span {
-            finish_span(span, &context.id, &summary, &response);
-        }
+        finish_span(span, &response);
         if let Audience::Public { policy, .. } = &self.audience {
             policy.count(&response);
         }
@@ -196,14 +198,32 @@ impl HttpService {
         sent.unwrap_or_else(RequestId::fresh)
     }
 
-    /// Starts the span of a request, if it is traced. Every listener continues its caller's trace, but only a public
-    /// listener starts new traces.
-    fn start_span(&self, request: &Request) -> Option<Span> {
-        match TracePoint::read(request.headers()) {
-            Some(parent) => Span::serve("request", &parent),
+    /// Starts the span of a request, with the name and the attributes that OpenTelemetry defines for HTTP servers.
+    /// Every listener continues its caller's trace, but only a public listener starts new traces.
+    fn start_span(&self, request: &Request, id: &RequestId) -> Span {
+        let (method, path) = (request.method(), request.uri().path());
+        let route = || self.parameters.template_of(path);
+        let create = || {
+            // A client must not be able to invent span names, or make spans large.
+            let method = known_method(method);
+            let verb = if method == OTHER_METHOD { "HTTP" } else { method };
+            tracing::debug_span!(
+                "request",
+                otel.name = route().map_or_else(|| verb.to_owned(), |route| format!("{verb} {route}")),
+                otel.kind = "server",
+                http.request.method = method,
+                http.route = route(),
+                url.path = shortened(path),
+                request.id = id.as_str(),
+                http.response.status_code = Empty,
+                "error.type" = Empty,
+            )
+        };
+        match traces::extract(|name| request.headers().get(name)?.to_str().ok()) {
+            Some(parent) => traces::continued([&parent], create),
             // Internal listeners never start traces. Neither do probes, which would flood the collector.
-            None if !self.is_public() || matches!(request.uri().path(), "/livez" | "/readyz") => None,
-            None => Span::begin("request"),
+            None if traces::is_on() && (!self.is_public() || matches!(path, "/livez" | "/readyz")) => Span::none(),
+            None => create(),
         }
     }
 
@@ -260,14 +280,20 @@ fn set_proxy_headers(headers: &mut HeaderMap) {
     }
 }
 
-/// Records the request and its status in `span`, and ends the span.
-fn finish_span(mut span: Span, id: &RequestId, request: &RequestSummary<'_>, response: &Response) {
-    span.set("http.request.method", request.method.to_owned());
-    span.set("url.path", request.path.to_owned());
-    span.set("http.response.status_code", i64::from(response.status().as_u16()));
-    span.set("request.id", id.as_str().to_owned());
+/// The name of a standard method, or else [`OTHER_METHOD`].
+fn known_method(method: &Method) -> &str {
+    match method.as_str() {
+        name @ ("GET" | "POST" | "HEAD" | "PUT" | "PATCH" | "DELETE" | "OPTIONS" | "CONNECT" | "TRACE") => name,
+        _ => OTHER_METHOD,
+    }
+}
+
+/// Records the status of the response in `span`, and ends the span.
+fn finish_span(span: Span, response: &Response) {
+    span.record("http.response.status_code", i64::from(response.status().as_u16()));
     if response.status().is_server_error() {
-        let error = response.extensions().get::<ApiError>();
-        span.fail(error.map_or("internal", |error| error.kind.as_str()));
+        let kind = response.extensions().get::<ApiError>().map_or("internal", |error| error.kind.as_str());
+        span.record("error.type", kind);
+        traces::fail(&span, kind);
     }
 }

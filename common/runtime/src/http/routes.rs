@@ -42,14 +42,19 @@ impl QueryParameters {
         self.find_unknown(request).map_or(Ok(()), Err)
     }
 
+    /// The template of the documented route for `path`, such as `/orders/{number}`.
+    pub(super) fn template_of(&self, path: &str) -> Option<&str> {
+        // Take the first template that matches. The templates are sorted, and '{' sorts after all letters, so
+        // `/orders/stream` takes precedence over `/orders/{number}`, as in the router.
+        self.0.keys().map(String::as_str).find(|template| matches(template, path))
+    }
+
     /// Returns the error for the first query parameter that the route of the request does not accept, if there is one.
     fn find_unknown(&self, request: &Request) -> Option<ApiError> {
         // A request without a query string has nothing to check.
         request.uri().query()?;
         let path = request.uri().path();
-        // Take the first template that matches. The templates are sorted, and '{' sorts after all letters, so
-        // `/orders/stream` takes precedence over `/orders/{number}`, as in the router.
-        let (_, methods) = self.0.iter().find(|(template, _)| matches(template, path))?;
+        let methods = &self.0[self.template_of(path)?];
         let accepted = methods.get(if request.method() == Method::HEAD { "GET" } else { request.method().as_str() })?;
         let Query(sent) = Query::<Vec<(String, String)>>::try_from_uri(request.uri()).ok()?;
         // A request in a legacy form may have any parameters.

@@ -30,7 +30,7 @@ use crate::{
 };
 
 /// The value of the `Upgrade` header. Bump its version when releases can no longer read each other's messages.
-const PROTOCOL: &str = "bazaar-link/13";
+const PROTOCOL: &str = "bazaar-link/14";
 const HELLO: &str = "bazaar-hello";
 const PADDING: &str = "bazaar-padding";
 const ERROR_BYTES_MAX: usize = 16 * 1024;

@@ -49,8 +49,8 @@
 //! a partially received snapshot. When the link closes, that knowledge is dropped, and the next link starts afresh. So
 //! no sequence numbers are needed to detect late or duplicate messages.
 //!
-//! There is one exception: a lease. A closed link does not prove that the holder has stopped, so the granter still waits
-//! for the lease to expire (`docs/internals/leases.md`).
+//! There is one exception: a lease. A closed link does not prove that the holder has stopped, so the granter still
+//! waits for the lease to expire (`docs/internals/leases.md`).
 //!
 //! In a local cluster, users can deliberately cut a replica's links: see [`isolation`].
 
@@ -76,7 +76,7 @@ use std::{
 use bazaar_protocol::internal::ReplyTo;
 use bazaar_shop::codec;
 use bytes::{Buf, Bytes, BytesMut};
-use futures::{FutureExt, future::Either};
+use futures::future::Either;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::{
@@ -84,6 +84,7 @@ use tokio::{
     sync::{mpsc, oneshot},
 };
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
+use tracing::Instrument;
 
 pub use self::{dial::Dialer, handshake::Hello};
 use self::{
@@ -96,7 +97,7 @@ use crate::{
     process::clock::ticks,
     telemetry::{
         request_context::{RequestContext, RequestId},
-        traces::{Span, TracePoint},
+        traces::{self, TraceHeaders},
     },
 };
 
@@ -128,11 +129,11 @@ pub enum Frame<M> {
 }
 
 /// The id and the trace of the client request that caused a message, if there is one. In HTTP, the headers
-/// `X-Request-Id` and `traceparent` carry the same information.
+/// `X-Request-Id`, `traceparent` and `tracestate` carry the same information.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Cause {
     request: Option<String>,
-    trace: Option<String>,
+    trace: Option<Box<TraceHeaders>>,
 }
 
 impl Cause {
@@ -140,21 +141,21 @@ impl Cause {
     fn of(context: Option<&RequestContext>) -> Self {
         Self {
             request: context.map(|context| context.id.as_str().to_owned()),
-            trace: context.and_then(|context| context.trace.as_ref()).map(TracePoint::header),
+            trace: context.and_then(|context| context.trace.as_ref()).map(|span| Box::new(traces::inject(span))),
         }
     }
 
-    /// Runs `work` with the id and the trace of the request that caused the message.
+    /// Runs `work` with the id and the trace of the request that caused the message. If that request is traced,
+    /// `work` gets a span with this `name`.
     // This is not an `async fn`, because the future of such a function would hold three copies of `work`.
-    pub fn scope<F: Future>(self, work: F) -> impl Future<Output = F::Output> {
+    pub fn scope<F: Future>(self, name: &'static str, work: F) -> impl Future<Output = F::Output> {
         let id = self.request.and_then(|id| RequestId::from_sender(id.as_bytes(), REQUEST_ID_BYTES_MAX));
         let Some(id) = id else { return Either::Left(work) };
-        let mut span = self.trace.and_then(|trace| Span::serve("request", &TracePoint::parse(&trace)?).map(Box::new));
-        if let Some(span) = &mut span {
-            span.set("request.id", id.as_str().to_owned());
-        }
-        // The span is dropped, and thereby ends, when `work` completes.
-        Either::Right(RequestContext::of(id).within(span.as_deref()).scope(work).inspect(move |_| drop(span)))
+        let parent = self.trace.and_then(|headers| traces::extract(|name| headers.get(name).map(String::as_str)));
+        let create =
+            || tracing::debug_span!("message", otel.name = name, otel.kind = "server", request.id = id.as_str());
+        let span = traces::continued(&parent, create);
+        Either::Right(RequestContext::of(id).within(&span).scope(work).instrument(span))
     }
 }
 

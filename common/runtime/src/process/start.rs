@@ -11,6 +11,7 @@ use std::{
     time::Duration,
 };
 
+use anstream::{AutoStream, ColorChoice};
 use anyhow::{Context, Result, anyhow, bail};
 use bazaar_protocol::{Address, config::ClusterConfig};
 use clap::{Args, ValueEnum};
@@ -21,11 +22,7 @@ use tokio::{
     signal::unix::{SignalKind, signal},
 };
 use tokio_util::sync::CancellationToken;
-use tracing_subscriber::{
-    filter::{LevelFilter, Targets},
-    layer::SubscriberExt,
-    util::SubscriberInitExt,
-};
+use tracing_subscriber::{Layer, filter::Targets, layer::SubscriberExt, util::SubscriberInitExt};
 
 use crate::{
     process::{
@@ -44,6 +41,8 @@ use crate::{
     },
 };
 
+/// The Raft library logs harmless warnings, for example about each message to a replica that is down.
+const LOG_FILTER_DEFAULT: &str = "info,openraft=error";
 /// A process whose open file limit allows fewer connections does not start.
 const CONNECTIONS_MIN: u64 = 128;
 /// How long a process waits on exit for blocking work, such as name lookups.
@@ -75,11 +74,8 @@ pub struct CommonArgs {
     /// Send traces to this OpenTelemetry collector (OTLP over HTTP), such as http://127.0.0.1:4318.
     #[arg(long, env = "OTEL_EXPORTER_OTLP_ENDPOINT", value_name = "URL")]
     pub otlp_endpoint: Option<String>,
-    /// Fraction of requests to trace, from 0 to 1. Requests that are already part of a trace are always traced.
-    #[arg(long, env = "BAZAAR_TRACE_RATIO", default_value_t = 0.01, value_name = "RATIO")]
-    pub trace_ratio: f64,
-    /// Log filter, such as `warn,openraft=error`.
-    #[arg(long, env = "BAZAAR_LOG", default_value = "info,openraft=error", value_name = "FILTER")]
+    /// Log filter: a level and exceptions for modules, such as `warn,bazaar_frontend::gateway=debug`.
+    #[arg(long, env = "RUST_LOG", default_value = LOG_FILTER_DEFAULT, value_name = "FILTER")]
     pub log: String,
     #[command(flatten)]
     pub security: SecurityArgs,
@@ -111,40 +107,37 @@ impl CommonArgs {
         self.config.parent().unwrap_or(Path::new(".")).join(path)
     }
 
-    /// Sets up logging with the chosen filter and format, and starts the writer thread.
-    fn start_logs(&self) -> Result<()> {
+    /// Sets up logging with the chosen filter and format, and starts the writer thread. Spans also go to `traces`.
+    fn start_logs(&self, traces: Option<&Traces>) -> Result<()> {
         let filter = parse_log_filter(&self.log)?;
         let logs = tracing_subscriber::fmt::layer()
             .with_writer(|| &LOGS)
             // Do not let the logger report its own errors. It would write them directly to stderr, which can block.
             .log_internal_errors(false)
-            .with_ansi(
-                std::io::stderr().is_terminal()
-                    && std::env::var_os("NO_COLOR").is_none()
-                    && !super::output::is_dumb_terminal(),
-            );
-        let filtered = tracing_subscriber::registry().with(filter);
-        match self.log_format {
-            LogFormat::Text => filtered.with(logs.with_target(false)).init(),
-            LogFormat::Json => filtered.with(logs.json().flatten_event(true)).init(),
+            .with_ansi(std::io::stderr().is_terminal() && AutoStream::choice(&std::io::stderr()) != ColorChoice::Never);
+        let logs = match self.log_format {
+            LogFormat::Text => logs.boxed(),
+            LogFormat::Json => logs.json().flatten_event(true).boxed(),
+        };
+        let registry = tracing_subscriber::registry();
+        match traces {
+            Some(traces) => registry.with(logs.with_filter(filter).and_then(traces.layer())).init(),
+            // A filter for all layers is cheaper than one for each.
+            None => registry.with(logs).with(filter).init(),
         }
         LOGS.start().context("cannot start the logging thread")
     }
 }
 
-/// Parses a filter such as `info,openraft=error`. The library's own parser would treat a misspelt level as a module
-/// name and silently log nothing.
+/// Parses a filter in the usual syntax of `RUST_LOG`. It overrides only the parts of the default filter that it names,
+/// because it may be meant for another program, or have a misspelt level. Only `off` replaces the whole default.
 fn parse_log_filter(text: &str) -> Result<Targets> {
-    let add = |filter: Targets, part: &str| {
-        let level = |text: &str| Some(text).filter(|text| !text.is_empty())?.parse::<LevelFilter>().ok();
-        match part.trim().split_once('=') {
-            Some((module, text)) => Some(filter.with_target(module, level(text)?)),
-            None => Some(filter.with_default(level(part.trim())?)),
-        }
-    };
+    let parts: Vec<&str> = text.split(',').map(str::trim).filter(|part| !part.is_empty()).collect();
+    let default = if parts.contains(&"off") { None } else { Some(LOG_FILTER_DEFAULT) };
     let form =
         "use a level and exceptions, such as info,openraft=error; the levels are off, error, warn, info, debug, trace";
-    text.split(',').try_fold(Targets::new(), add).with_context(|| format!("invalid log filter '{text}'; {form}"))
+    let filter = default.into_iter().chain(parts).collect::<Vec<_>>().join(",").parse();
+    filter.map_err(|_| anyhow!("invalid log filter '{text}'; {form}"))
 }
 
 /// Reads and parses the cluster's configuration file. Errors include the path.
@@ -210,10 +203,18 @@ where
     Fut: Future<Output = Result<()>>,
 {
     let _flush_at_end = FlushAtEnd;
-    let result = common.start_logs().and_then(|()| {
+    let mut builder = if threads.get() == 1 { Builder::new_current_thread() } else { Builder::new_multi_thread() };
+    let runtime = builder.worker_threads(threads.get()).enable_all().build().context("cannot start the runtime");
+    let result = runtime.and_then(|runtime| {
+        let endpoint = common.otlp_endpoint.as_deref().filter(|endpoint| !endpoint.is_empty());
+        let traces = endpoint
+            .map(|endpoint| Traces::start(tls::http_client(), endpoint, runtime.handle().clone()))
+            .transpose()?;
+        common.start_logs(traces.as_ref())?;
+        if let Some(endpoint) = endpoint {
+            tracing::info!(endpoint, "sending traces");
+        }
         open_files::raise_limit(CONNECTIONS_MIN)?;
-        let mut builder = if threads.get() == 1 { Builder::new_current_thread() } else { Builder::new_multi_thread() };
-        let runtime = builder.worker_threads(threads.get()).enable_all().build().context("cannot start the runtime")?;
         let result = runtime.block_on(async {
             let shutdown = CancellationToken::new();
             cancel_on_signal(shutdown.clone())?;
@@ -221,9 +222,6 @@ where
             tokio::task::spawn_blocking(|| ()).await?;
             tokio::spawn(upkeep_metrics());
             set_slow_ms(common.slow_request_ms);
-            let endpoint = common.otlp_endpoint.as_deref().filter(|endpoint| !endpoint.is_empty());
-            let traces =
-                endpoint.map(|endpoint| Traces::start(tls::http_client(), endpoint, common.trace_ratio)).transpose()?;
             let result = match run(shutdown.clone()).await {
                 // The process was asked to stop anyway, so it exits normally instead of restarting.
                 Err(error) if error.is::<Replaced>() && shutdown.is_cancelled() => Ok(()),
@@ -268,7 +266,8 @@ pub fn exit_now(error: &anyhow::Error, code: i32) -> ! {
 /// would crash the process. Such threads remain after [`exit_now`], and after blocking work outlasts [`BLOCKED_MAX`].
 fn end_process(code: i32) -> ! {
     LOGS.flush();
-    // A binary that is instrumented for profile-guided optimization, or for coverage, saves its counts in a normal exit.
+    // A binary that is instrumented for profile-guided optimization, or for coverage, saves its counts in a normal
+    // exit.
     if std::env::var_os("LLVM_PROFILE_FILE").is_some() {
         std::process::exit(code)
     }
@@ -319,14 +318,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_log_filter_that_would_silence_the_log_by_mistake_is_refused() {
-        let filter = parse_log_filter("info, openraft=error").unwrap();
-        assert_eq!(
-            ["bazaar", "openraft::core"].map(|module| filter.would_enable(module, &tracing::Level::INFO)),
-            [true, false]
-        );
-        for wrong in ["", "degub", "info,", "info,openraft=", "info,openraft=bogus"] {
-            assert!(parse_log_filter(wrong).unwrap_err().to_string().contains("the levels are"), "{wrong}");
+    fn a_log_filter_has_the_usual_syntax_and_never_silences_the_log_by_mistake() {
+        use tracing::level_filters::LevelFilter as L;
+        for (text, expected) in [
+            ("", [L::INFO, L::INFO, L::ERROR]),
+            ("debug", [L::DEBUG, L::DEBUG, L::ERROR]),
+            ("off", [L::OFF, L::OFF, L::OFF]),
+            ("warn, openraft=off,", [L::WARN, L::WARN, L::OFF]),
+            ("bazaar_frontend::gateway=debug", [L::DEBUG, L::INFO, L::ERROR]),
+            ("bazaar_frontend,openraft=info", [L::TRACE, L::INFO, L::INFO]),
+            ("degub", [L::INFO, L::INFO, L::ERROR]),
+        ] {
+            let filter = parse_log_filter(text).unwrap();
+            let most = |module| {
+                let levels = [L::TRACE, L::DEBUG, L::INFO, L::WARN, L::ERROR].into_iter();
+                levels.filter(|it| filter.would_enable(module, &it.into_level().unwrap())).max().unwrap_or(L::OFF)
+            };
+            assert_eq!(
+                ["bazaar_frontend::gateway::task", "bazaar_catalog", "openraft::core"].map(most),
+                expected,
+                "{text}"
+            );
         }
+        assert!(parse_log_filter("info,openraft=bogus").unwrap_err().to_string().contains("the levels are"));
     }
 }

@@ -5,7 +5,7 @@
 //!
 //! - [`request_log`] logs slow and failed requests, and `logs.rs` writes all log lines.
 //! - [`metrics`] declares the metrics, and [`process`] reads those that come from the operating system.
-//! - [`traces`] sends the spans of a sample of requests to an OpenTelemetry collector.
+//! - [`traces`] sends the spans of requests to an OpenTelemetry collector.
 //! - [`warnings`] keeps the conditions that need an operator soon, such as a disk that is filling up.
 //!
 //! Telemetry must never block the server. So log lines go through a bounded queue to a separate thread, and lines that

@@ -6,8 +6,9 @@ use axum::{
     extract::FromRequestParts,
     http::{HeaderValue, request::Parts},
 };
+use tracing::Span;
 
-use crate::telemetry::traces::{Span, TracePoint};
+use crate::telemetry::traces::{self, SpanContext};
 
 tokio::task_local! {
     static CURRENT: RequestContext;
@@ -72,8 +73,8 @@ impl<S: Sync> FromRequestParts<S> for RequestId {
 #[derive(Debug, Clone)]
 pub struct RequestContext {
     pub id: RequestId,
-    /// `None` for most requests, because only a sample is traced.
-    pub trace: Option<TracePoint>,
+    /// The parent of the next span; `None` unless the request is traced.
+    pub trace: Option<SpanContext>,
 }
 
 impl RequestContext {
@@ -94,17 +95,14 @@ impl RequestContext {
 
     /// Returns the context for a call that combines the request `first` with `others` more requests. `span` is the span
     /// of that call, if any of the requests is traced.
-    pub fn shared(first: &Self, others: usize, span: Option<&Span>) -> Self {
-        Self { id: first.id.shared_with(others), trace: span.map(Span::point) }
+    pub fn shared(first: &Self, others: usize, span: &Span) -> Self {
+        Self { id: first.id.shared_with(others), trace: traces::sampled(span) }
     }
 
-    /// Makes `span` the parent of the spans that follow in this context. Without a span, the context is unchanged.
+    /// Makes `span` the parent of the spans that follow in this context. If it is not traced, the context is unchanged.
     #[must_use]
-    pub fn within(self, span: Option<&Span>) -> Self {
-        match span {
-            Some(span) => Self { trace: Some(span.point()), ..self },
-            None => self,
-        }
+    pub fn within(self, span: &Span) -> Self {
+        Self { trace: traces::sampled(span).or(self.trace), ..self }
     }
 }
 
@@ -137,8 +135,8 @@ mod tests {
 
     #[test]
     fn a_shared_request_has_the_first_id_and_the_number_of_others() {
-        assert_eq!(RequestContext::shared(&context("a"), 2, None).id.as_str(), "a+2");
-        assert_eq!(RequestContext::shared(&context("a"), 0, None).id.as_str(), "a");
+        assert_eq!(RequestContext::shared(&context("a"), 2, &Span::none()).id.as_str(), "a+2");
+        assert_eq!(RequestContext::shared(&context("a"), 0, &Span::none()).id.as_str(), "a");
     }
 
     #[tokio::test]

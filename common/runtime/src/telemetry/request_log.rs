@@ -1,4 +1,4 @@
-//! Logs slow and failed requests.
+//! Logs slow and failed requests, and all others at the level `debug`.
 
 use std::{
     sync::atomic::{AtomicU64, Ordering},
@@ -59,23 +59,39 @@ impl RequestSummary<'_> {
     }
 }
 
-/// Logs a request if it was slow or failed with a server error, within the log rate limit.
+/// The part of `path` that logs and traces record.
+pub(crate) fn shortened(path: &str) -> &str {
+    &path[..path.floor_char_boundary(PATH_BYTES_MAX)]
+}
+
+/// Logs a request if it was slow or failed with a server error, within the log rate limit. Any other request gets a
+/// line at the level `debug`.
 pub(crate) fn log_request(context: &RequestContext, summary: &RequestSummary<'_>, response: &Response) {
     let is_failure = response.status().is_server_error();
     let is_logged = is_slow(summary.took) || (is_failure && !summary.may_fail_quietly());
+    let took_ms = || u64::try_from(summary.took.as_millis()).unwrap_or(u64::MAX);
+    let (request, method, status) = (&context.id, summary.method, response.status().as_u16());
     if !is_logged || !may_log() {
+        tracing::debug!(
+            request = request.as_str(),
+            method,
+            path = shortened(summary.path),
+            status,
+            took_ms = took_ms(),
+            "request finished"
+        );
         return;
     }
     let error = response.extensions().get::<ApiError>();
     let message = if is_failure { "request failed" } else { "slow request" };
     tracing::warn!(
-        request = context.id.as_str(),
-        trace = context.trace.as_ref().map(|point| point.trace_id()),
-        method = summary.method,
-        path = &summary.path[..summary.path.floor_char_boundary(PATH_BYTES_MAX)],
-        status = response.status().as_u16(),
+        request = request.as_str(),
+        trace = context.trace.as_ref().map(|span| span.trace_id().to_string()),
+        method,
+        path = shortened(summary.path),
+        status,
         kind = error.map(|error| ErrorKind::as_str(error.kind)),
-        took_ms = u64::try_from(summary.took.as_millis()).unwrap_or(u64::MAX),
+        took_ms = took_ms(),
         "{message}"
     );
 }

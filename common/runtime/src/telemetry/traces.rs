@@ -1,173 +1,118 @@
-//! OpenTelemetry traces. They are off, at almost no cost, unless a collector is configured.
+//! Exports `tracing` spans to an OpenTelemetry collector, and carries their traces to other tasks and processes.
 //!
-//! The frontend's public listener samples requests and starts a trace for each sampled one. Other listeners only
-//! continue traces (`traceparent`). A request that carries the work of several requests continues the first trace and
-//! has links to the others.
+//! Spans are ordinary `debug_span!`s, so they cost almost nothing unless a collector is configured. The frontend's
+//! public listener starts traces, and the standard variable `OTEL_TRACES_SAMPLER` decides which ones. All other spans
+//! only continue a trace.
+//!
+//! A request waits in queues, and often shares a message or a log entry with others. So it does not keep its span,
+//! which would then stay open, but only that span's [`SpanContext`]. The task that takes it from a queue calls
+//! [`continued`].
 
 use std::{
-    fmt,
-    sync::{Arc, OnceLock},
-    time::{Duration, SystemTime},
+    collections::HashMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
 };
 
-use anyhow::{Context, Result, ensure};
-use axum::http::{HeaderMap, HeaderName};
+use anyhow::{Context, Result};
+pub use opentelemetry::trace::SpanContext;
 use opentelemetry::{
-    KeyValue, SpanId, TraceFlags, TraceId,
-    trace::{Link, Span as _, SpanBuilder, SpanContext, SpanKind, Status, TraceContextExt, TraceState, TracerProvider},
+    propagation::TextMapPropagator,
+    trace::{Status, TraceContextExt, TracerProvider},
 };
 use opentelemetry_otlp::{Protocol, SpanExporter as OtlpExporter, WithExportConfig, WithHttpConfig};
 use opentelemetry_sdk::{
     Resource,
     error::{OTelSdkError, OTelSdkResult},
-    trace::{Sampler, SdkTracer, SdkTracerProvider, Span as SdkSpan, SpanData, SpanExporter},
+    propagation::TraceContextPropagator,
+    trace::{SdkTracerProvider, SpanData, SpanExporter},
 };
 use tokio::runtime::Handle;
+use tracing::{Level, Span};
+use tracing_opentelemetry::OpenTelemetrySpanExt;
+use tracing_subscriber::{Layer, Registry, filter::filter_fn};
 
 use crate::telemetry::metrics::TRACE_EXPORT_FAILURES;
 
-/// The header that propagates a trace (W3C Trace Context).
-pub const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
+/// The headers that propagate a trace (W3C Trace Context).
+const HEADERS: [&str; 2] = ["traceparent", "tracestate"];
+/// A longer header is ignored, because it would travel with every message. The standard asks for at least this much.
+const HEADER_BYTES_MAX: usize = 512;
 /// The maximum number of links to other traces in the span of a combined call.
 const LINKS_MAX: usize = 32;
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a process waits on exit for spans to flush.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
-static TRACER: OnceLock<SdkTracer> = OnceLock::new();
+static IS_ON: AtomicBool = AtomicBool::new(false);
 
-/// A position in a trace: the parent of the next span.
-#[derive(Clone)]
-pub struct TracePoint(SpanContext);
+/// The headers `traceparent` and `tracestate`, by name.
+pub type TraceHeaders = HashMap<String, String>;
 
-impl TracePoint {
-    /// Parses the `traceparent` header. `None` if it is invalid, if the sender does not trace the request, or if
-    /// tracing is disabled.
-    pub(crate) fn read(headers: &HeaderMap) -> Option<Self> {
-        // The tracer is set only if tracing is enabled.
-        TRACER.get()?;
-        Self::parse(headers.get(TRACEPARENT)?.to_str().ok()?)
+/// Whether this process exports traces.
+pub(crate) fn is_on() -> bool {
+    IS_ON.load(Ordering::Relaxed)
+}
+
+/// The caller's span, sampled or not, according to the headers that `header` looks up. `None` if they are missing or
+/// invalid, or if tracing is off.
+pub(crate) fn extract<'a>(header: impl Fn(&str) -> Option<&'a str>) -> Option<SpanContext> {
+    if !is_on() {
+        return None;
     }
+    let value =
+        |name: &str| Some((name.to_owned(), header(name).filter(|it| it.len() <= HEADER_BYTES_MAX)?.to_owned()));
+    let headers: TraceHeaders = HEADERS.into_iter().filter_map(value).collect();
+    let context = TraceContextPropagator::new().extract_with_context(&opentelemetry::Context::new(), &headers);
+    Some(context.span().span_context().clone()).filter(SpanContext::is_valid)
+}
 
-    /// Parses the value of a `traceparent` header. Returns `None` if it is invalid or the sender does not trace the
-    /// request.
-    pub(crate) fn parse(text: &str) -> Option<Self> {
-        let mut parts = text.split('-');
-        let version = parts.next()?;
-        let trace = parts.next()?;
-        let span = parts.next()?;
-        let flags = parts.next()?;
-        // The header has the form `00-TRACE-SPAN-FLAGS`, with 32, 16 and 2 hexadecimal digits.
-        let is_known =
-            version == "00" && parts.next().is_none() && (trace.len(), span.len(), flags.len()) == (32, 16, 2);
-        let flags = TraceFlags::new(u8::from_str_radix(flags, 16).ok()?);
-        let trace = TraceId::from_hex(trace).ok()?;
-        let span = SpanId::from_hex(span).ok()?;
-        let is_remote = true;
-        let context = SpanContext::new(trace, span, flags, is_remote, TraceState::NONE);
-        if is_known && context.is_valid() && context.is_sampled() { Some(Self(context)) } else { None }
+/// The headers that make the next process continue under `parent`.
+pub fn inject(parent: &SpanContext) -> TraceHeaders {
+    let mut headers = TraceHeaders::new();
+    TraceContextPropagator::new().inject_context(&context_of(parent), &mut headers);
+    headers.retain(|_, value| !value.is_empty());
+    headers
+}
+
+/// Creates the span for work that several requests share, if any of them is traced. It becomes a child of the first of
+/// the `parents`, with links to the others. Without parents, `create` is not called, and the span is disabled.
+pub fn continued<'a>(parents: impl IntoIterator<Item = &'a SpanContext>, create: impl FnOnce() -> Span) -> Span {
+    let mut parents = parents.into_iter();
+    let Some(first) = is_on().then(|| parents.next()).flatten() else { return Span::none() };
+    let span = create();
+    // This fails only for a span that is disabled or has been entered.
+    let _ = span.set_parent(context_of(first));
+    parents.take(LINKS_MAX).for_each(|other| link(&span, other));
+    span
+}
+
+/// Notes in `span` that its work continues in `other`, which may belong to another trace.
+pub fn link(span: &Span, other: &SpanContext) {
+    span.add_link(other.clone());
+}
+
+/// The context under which the children of `span` start; `None` unless its trace is sampled.
+#[inline]
+pub fn sampled(span: &Span) -> Option<SpanContext> {
+    if span.is_disabled() {
+        return None;
     }
+    Some(span.context().span().span_context().clone()).filter(SpanContext::is_sampled)
+}
 
-    /// The `traceparent` header for the next process.
-    pub fn header(&self) -> String {
-        format!("00-{}-{}-01", self.0.trace_id(), self.0.span_id())
-    }
-
-    /// The id of the whole trace, in hexadecimal.
-    pub fn trace_id(&self) -> String {
-        self.0.trace_id().to_string()
+/// Marks `span` as failed.
+pub fn fail(span: &Span, reason: impl std::fmt::Display) {
+    if !span.is_disabled() {
+        span.set_status(Status::error(reason.to_string()));
     }
 }
 
-impl fmt::Debug for TracePoint {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.header())
-    }
-}
-
-/// One timed step of a traced request. The step ends when this value is dropped.
-pub struct Span(SdkSpan);
-
-impl fmt::Debug for Span {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.point().fmt(f)
-    }
-}
-
-impl Span {
-    /// Starts a new trace for a request, and returns its first span. Returns `None` if tracing is disabled or the
-    /// request is not sampled.
-    pub(crate) fn begin(name: &'static str) -> Option<Self> {
-        // The tracer is set only if tracing is enabled.
-        TRACER.get()?;
-        Self::start(builder(name, SpanKind::Server), &opentelemetry::Context::new())
-    }
-
-    /// Starts the span for an incoming request, as a child of the `parent` sent by the caller. Returns `None` if
-    /// tracing is disabled.
-    pub(crate) fn serve(name: &'static str, parent: &TracePoint) -> Option<Self> {
-        Self::under(builder(name, SpanKind::Server), parent)
-    }
-
-    /// Starts a span for work that several requests share. The span belongs to the trace of the first of the `parents`,
-    /// and has links to the others. Returns `None` if there are no parents or tracing is disabled.
-    pub fn part(name: &'static str, parents: impl IntoIterator<Item = TracePoint>) -> Option<Self> {
-        Self::of_kind(name, SpanKind::Internal, parents)
-    }
-
-    /// Like [`Self::part`], for a call to another process.
-    pub fn call(name: &'static str, parents: impl IntoIterator<Item = TracePoint>) -> Option<Self> {
-        Self::of_kind(name, SpanKind::Client, parents)
-    }
-
-    /// Starts a span as a child of the first of the `parents`, with links to at most `LINKS_MAX` of the others. Returns
-    /// `None` if there are no parents or tracing is disabled.
-    fn of_kind(name: &'static str, kind: SpanKind, parents: impl IntoIterator<Item = TracePoint>) -> Option<Self> {
-        TRACER.get()?;
-        let mut parents = parents.into_iter();
-        let first = parents.next()?;
-        let links = parents.take(LINKS_MAX).map(|other| Link::with_context(other.0)).collect();
-        Self::under(builder(name, kind).with_links(links), &first)
-    }
-
-    /// Records a step that just ended after `duration`, as a span under `parent`. If the work continued in a span that
-    /// several requests share, `shared` adds a link to that span.
-    pub fn note(name: &'static str, parent: &TracePoint, duration: Duration, shared: Option<&TracePoint>) {
-        let links = shared.map(|shared| Link::with_context(shared.0.clone())).into_iter().collect();
-        let start = SystemTime::now() - duration;
-        // The span starts in the past, and dropping it ends it now.
-        drop(Self::under(builder(name, SpanKind::Internal).with_start_time(start).with_links(links), parent));
-    }
-
-    /// Starts `span` as a child of `parent`.
-    fn under(span: SpanBuilder, parent: &TracePoint) -> Option<Self> {
-        Self::start(span, &opentelemetry::Context::new().with_remote_span_context(parent.0.clone()))
-    }
-
-    /// Starts `span` within the context `parent`. Returns `None` if tracing is disabled or the trace is not sampled.
-    fn start(span: SpanBuilder, parent: &opentelemetry::Context) -> Option<Self> {
-        let span = span.start_with_context(TRACER.get()?, parent);
-        if span.span_context().is_sampled() { Some(Self(span)) } else { None }
-    }
-
-    /// Returns the position in the trace from which child spans of this span start.
-    pub fn point(&self) -> TracePoint {
-        TracePoint(self.0.span_context().clone())
-    }
-
-    /// Adds an attribute to the span.
-    pub fn set(&mut self, key: &'static str, value: impl Into<opentelemetry::Value>) {
-        self.0.set_attribute(KeyValue::new(key, value));
-    }
-
-    /// Marks the span as failed.
-    pub fn fail(&mut self, reason: impl Into<std::borrow::Cow<'static, str>>) {
-        self.0.set_status(Status::error(reason));
-    }
-}
-
-fn builder(name: &'static str, kind: SpanKind) -> SpanBuilder {
-    SpanBuilder::from_name(name).with_kind(kind)
+fn context_of(span: &SpanContext) -> opentelemetry::Context {
+    opentelemetry::Context::new().with_remote_span_context(span.clone())
 }
 
 /// The exporter that sends finished spans to the collector in batches. Call [`Self::stop`] before the process exits, or
@@ -176,23 +121,30 @@ fn builder(name: &'static str, kind: SpanKind) -> SpanBuilder {
 pub(crate) struct Traces(SdkTracerProvider);
 
 impl Traces {
-    /// Sends spans to the collector at `endpoint`, which does not include the path `/v1/traces`. `ratio` is the
-    /// fraction of requests to sample.
-    pub(crate) fn start(client: reqwest::ClientBuilder, endpoint: &str, ratio: f64) -> Result<Self> {
-        ensure!((0.0..=1.0).contains(&ratio), "--trace-ratio: expected a number from 0 to 1, got {ratio}");
+    /// Sends spans to the collector at `endpoint`, which does not include the path `/v1/traces`. The SDK reads
+    /// its sampler and its batch sizes from the standard variables.
+    pub(crate) fn start(client: reqwest::ClientBuilder, endpoint: &str, runtime: Handle) -> Result<Self> {
         let client = client.timeout(EXPORT_TIMEOUT).build().context("cannot create the HTTP client for traces")?;
         let url = format!("{}/v1/traces", endpoint.trim_end_matches('/'));
         let exporter = OtlpExporter::builder().with_http().with_http_client(client).with_protocol(Protocol::HttpBinary);
         let exporter = exporter.with_endpoint(url).with_timeout(EXPORT_TIMEOUT).build();
         let exporter = exporter.with_context(|| format!("invalid OpenTelemetry collector address '{endpoint}'"))?;
         let provider = SdkTracerProvider::builder()
-            .with_batch_exporter(OnRuntime { exporter: Arc::new(exporter), runtime: Handle::current() })
-            .with_sampler(Sampler::ParentBased(Box::new(Sampler::TraceIdRatioBased(ratio))))
+            .with_batch_exporter(OnRuntime { exporter: Arc::new(exporter), runtime })
             .with_resource(Resource::builder().with_service_name(process_name()).build())
             .build();
-        let _ = TRACER.set(provider.tracer("bazaar"));
-        tracing::info!(endpoint, ratio, "tracing requests");
+        IS_ON.store(true, Ordering::Relaxed);
         Ok(Self(provider))
+    }
+
+    /// The layer that exports our own spans, with the log lines of level `info` and above as their events. It ignores
+    /// the log filter.
+    pub(crate) fn layer(&self) -> impl Layer<Registry> + use<> {
+        let is_exported =
+            filter_fn(|it| it.target().starts_with("bazaar") && (it.is_span() || *it.level() <= Level::INFO));
+        let layer = tracing_opentelemetry::layer().with_tracer(self.0.tracer("bazaar"));
+        let layer = layer.with_location(false).with_threads(false).with_target(false).with_tracked_inactivity(false);
+        layer.with_filter(is_exported.with_max_level_hint(Level::DEBUG))
     }
 
     /// Sends the remaining spans.
@@ -249,32 +201,23 @@ impl SpanExporter for OnRuntime {
 mod tests {
     use super::*;
 
-    #[test]
-    fn a_traceparent_round_trips() {
-        let header = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
-        assert_eq!(TracePoint::parse(header).unwrap().header(), header);
-    }
+    const SAMPLED: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 
     #[test]
-    fn invalid_and_unsampled_traceparents_are_ignored() {
-        let ignored = [
-            "",
-            "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331",
-            "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-00",
-            "00-00000000000000000000000000000000-b7ad6b7169203331-01",
-            "00-0af7651916cd43dd8448eb211c80319c-0000000000000000-01",
-            "01-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01",
-            "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01-x",
-            "00-0af7651916cd43dd8448eb211c80319-b7ad6b71692033311-01",
-        ];
-        for text in ignored {
-            assert!(TracePoint::parse(text).is_none(), "{text}");
+    fn a_trace_and_its_state_reach_the_next_process_unless_they_are_invalid_or_too_long() {
+        IS_ON.store(true, Ordering::Relaxed);
+        let unsampled = SAMPLED.replace("-01", "-00");
+        let long = vec![format!("a={}", "x".repeat(200)); 3].join(",");
+        for (parent, state, expected) in [
+            (SAMPLED, "a=1,b=2", [Some(SAMPLED), Some("a=1,b=2")]),
+            (SAMPLED, &long, [Some(SAMPLED), None]),
+            (&unsampled, "", [Some(&unsampled), None]),
+            ("00-0af7651916cd43dd8448eb211c80319c-0000000000000000-01", "a=1", [None, None]),
+            ("", "a=1", [None, None]),
+        ] {
+            let span = extract(|name| Some(if name == "traceparent" { parent } else { state }));
+            let sent = span.as_ref().map(inject).unwrap_or_default();
+            assert_eq!(HEADERS.map(|name| sent.get(name).map(String::as_str)), expected, "{parent} {state}");
         }
-    }
-
-    #[test]
-    fn without_a_collector_traceparents_are_ignored() {
-        let header = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01".parse().unwrap();
-        assert!(TracePoint::read(&HeaderMap::from_iter([(TRACEPARENT, header)])).is_none());
     }
 }

@@ -454,7 +454,7 @@ async fn connect(State(shared): State<Arc<Shared>>, request: Request) -> Result<
                 }
                 FrontendToCatalog::Acknowledge { prefetch } => world.ack = Some(prefetch),
                 FrontendToCatalog::Fetch(fetches) => {
-                    tokio::spawn(cause.scope(fetch(Arc::clone(&shared), link.sender(), fetches)));
+                    tokio::spawn(cause.scope("lookup", fetch(Arc::clone(&shared), link.sender(), fetches)));
                 }
                 FrontendToCatalog::Leave => {
                     world.has_left = true;
