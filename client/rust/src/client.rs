@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::sync::{Mutex, Semaphore};
 
 use crate::{
-    error::{Error, FailedRequest, Failure},
+    error::{Error, Failure, LastAttempt},
     http::{BufferedResponse, send},
     retry::retrying,
 };
@@ -246,7 +246,7 @@ impl Bazaar {
         path: &str,
         request_id: &str,
         attempt: impl Fn(RequestBuilder) -> F,
-    ) -> Result<T, Box<FailedRequest>> {
+    ) -> Result<T, Box<LastAttempt>> {
         let attempt = &attempt;
         let method = &method;
         let last_url = &std::sync::Mutex::new("");
@@ -270,7 +270,7 @@ impl Bazaar {
         };
         retrying(self.retry, once).await.result.map_err(|failure| {
             let url = format!("{}{path}", last_url.lock().expect("nothing panics while holding this lock"));
-            Box::new(FailedRequest { url, request_id: request_id.into(), failure })
+            Box::new(LastAttempt { url, request_id: request_id.into(), failure })
         })
     }
 

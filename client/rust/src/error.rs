@@ -9,7 +9,10 @@ use bazaar_protocol::{
 use bazaar_shop::IdempotencyKey;
 use rustls::AlertDescription;
 
-/// How a call failed. A read always fails with [`Self::Failed`].
+/// How a call failed, and what that means for its change. A read always fails with [`Self::Failed`].
+///
+/// A call makes one or more attempts. Two variants carry the [`LastAttempt`], whose [`Failure`] is the technical cause.
+/// The message includes that cause, so an error has no `source`.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
@@ -23,13 +26,12 @@ pub enum Error {
         /// The change's idempotency key. For a batch, the first trade's key.
         key: IdempotencyKey,
         /// The last attempt.
-        #[source]
-        last: Box<FailedRequest>,
+        last: Box<LastAttempt>,
     },
     /// This call changed nothing, for example because the token or the request is invalid. That says nothing about
     /// earlier calls with the same key. Fix the cause and keep the key, unless it was reused.
-    #[error(transparent)]
-    Failed(Box<FailedRequest>),
+    #[error("{0}")]
+    Failed(Box<LastAttempt>),
     /// The feed cursor belongs to another cluster, for example after a restore. Discard any state derived from the
     /// feed. If you keep reading, it restarts from its first item.
     #[error("{0}")]
@@ -39,7 +41,7 @@ pub enum Error {
 impl Error {
     /// Classifies a failed change. `last` is the last attempt, and `may_have_happened` is whether any attempt may have
     /// been applied.
-    pub(crate) fn of_change(key: &IdempotencyKey, last: Box<FailedRequest>, may_have_happened: bool) -> Self {
+    pub(crate) fn of_change(key: &IdempotencyKey, last: Box<LastAttempt>, may_have_happened: bool) -> Self {
         match &last.failure {
             // The caller used this key for another request, which may have succeeded.
             Failure::Api(error) if error.kind == ErrorKind::KeyReused => Self::Failed(last),
@@ -61,8 +63,8 @@ impl Error {
     }
 }
 
-impl From<Box<FailedRequest>> for Error {
-    fn from(request: Box<FailedRequest>) -> Self {
+impl From<Box<LastAttempt>> for Error {
+    fn from(request: Box<LastAttempt>) -> Self {
         Self::Failed(request)
     }
 }
@@ -78,10 +80,10 @@ impl From<Error> for Failure {
     }
 }
 
-/// A failed attempt.
+/// The last attempt of a call that has failed.
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
-pub struct FailedRequest {
+pub struct LastAttempt {
     /// Where it was sent.
     pub url: String,
     /// The `X-Request-Id` header, which all attempts of a call share. It also appears in the server logs.
@@ -90,19 +92,13 @@ pub struct FailedRequest {
     pub failure: Failure,
 }
 
-impl fmt::Display for FailedRequest {
+impl fmt::Display for LastAttempt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { url, request_id, failure } = self;
         match failure {
             Failure::Refused(cause) => write!(f, "cannot connect to {url}: {cause} (request {request_id})"),
             _ => write!(f, "{url}: {failure} (request {request_id})"),
         }
-    }
-}
-
-impl std::error::Error for FailedRequest {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        Some(&self.failure)
     }
 }
 
@@ -245,7 +241,7 @@ mod tests {
     fn only_the_leaders_decision_rejects_a_change() {
         let key = IdempotencyKey::new("k").unwrap();
         let sent = |failure: &Failure| {
-            Box::new(FailedRequest { url: String::new(), request_id: String::new(), failure: failure.clone() })
+            Box::new(LastAttempt { url: String::new(), request_id: String::new(), failure: failure.clone() })
         };
         let not_applied = |kind| Failure::Api(ApiError::new(kind, "for a test").with_outcome(CommitStatus::NotApplied));
         let name = |last: &Failure, may_have_happened| match Error::of_change(&key, sent(last), may_have_happened) {
@@ -267,6 +263,15 @@ mod tests {
             (Failure::Refused(String::new()), ["unknown", "unknown"]),
         ] {
             assert_eq!([name(&last, false), name(&last, true)], expected, "{last:?}");
+        }
+    }
+
+    #[test]
+    fn an_error_chain_names_the_cause_once() {
+        let last = Box::new(LastAttempt { url: "u".into(), request_id: "r".into(), failure: Failure::Timeout });
+        for error in [Error::UnknownOutcome { key: IdempotencyKey::new("k").unwrap(), last: last.clone() }, last.into()]
+        {
+            assert_eq!(format!("{:#}", anyhow::Error::new(error)).matches("timeout").count(), 1);
         }
     }
 

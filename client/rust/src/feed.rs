@@ -1,23 +1,22 @@
 //! Follows the order or event stream, and resumes at its cursor whenever the connection is lost.
 
-use std::{collections::VecDeque, fmt, time::Duration};
+use std::{fmt, time::Duration};
 
 use futures::{Stream, StreamExt, stream::BoxStream};
-use reqwest::{Method, RequestBuilder, Response, header};
+use reqwest::{Method, RequestBuilder, header};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use sse_stream::Sse;
 use tokio::time::{sleep, timeout};
 
 use crate::{
     client::{Bazaar, new_request_id},
-    error::{Error, FailedRequest, Failure},
+    error::{Error, Failure, LastAttempt},
     http::{READ_TIMEOUT, parameter, successful, with_query},
     retry::with_jitter,
-    sse::{Parser, SseMessage, invalid},
+    sse::{self, invalid},
     types::Cursor,
 };
 
-/// The feed reconnects if it receives nothing for this long. A healthy frontend sends comments more often.
-const SILENCE_MAX: Duration = Duration::from_secs(20);
 /// The initial reconnect backoff. It doubles after each connection that delivers no items.
 const WAIT_FIRST: Duration = Duration::from_millis(100);
 const WAIT_MAX: Duration = Duration::from_secs(5);
@@ -101,8 +100,8 @@ impl<T: DeserializeOwned + Send + 'static> Feed<T> {
     /// Waits for the next item. This is cancel safe, so you can use it in `tokio::select!`.
     ///
     /// # Errors
-    /// [`Error::FeedReset`] after a restore, and [`Error::Failed`] if waiting cannot help, for example because the token
-    /// was revoked. After an error, the next call resumes at [`Self::cursor`].
+    /// [`Error::FeedReset`] after a restore, and [`Error::Failed`] if waiting cannot help, for example because the
+    /// token was revoked. After an error, the next call resumes at [`Self::cursor`].
     pub async fn next(&mut self) -> Result<T, Error> {
         loop {
             let (cursor, step) = self.steps.next().await.expect("the steps never end");
@@ -179,7 +178,7 @@ impl Reader {
     }
 
     /// Reads one message, connecting first if necessary.
-    async fn next_parsed<T: DeserializeOwned>(&mut self) -> Result<Parsed<T>, Box<FailedRequest>> {
+    async fn next_parsed<T: DeserializeOwned>(&mut self) -> Result<Parsed<T>, Box<LastAttempt>> {
         if self.connection.is_none() {
             sleep(with_jitter(self.wait)).await;
             self.connection = Some(Connection::open(&self.bazaar, &self.path, Some(&self.cursor)).await?.0);
@@ -187,8 +186,8 @@ impl Reader {
         let connection = self.connection.as_mut().expect("it was just opened");
         let parsed = connection.next_message().await.and_then(|message| parse(&message).map_err(invalid));
         parsed.map_err(|failure| {
-            let url = connection.response.url().to_string();
-            Box::new(FailedRequest { url, request_id: connection.request_id.clone(), failure })
+            let url = connection.url.clone();
+            Box::new(LastAttempt { url, request_id: connection.request_id.clone(), failure })
         })
     }
 
@@ -204,26 +203,26 @@ impl Reader {
 /// A message's cursor and the value to yield. A `start` message has only a cursor.
 type Parsed<T> = (Cursor, Option<Result<T, Error>>);
 
-fn parse<T: DeserializeOwned>(message: &SseMessage) -> Result<Parsed<T>, Box<dyn std::error::Error + Send + Sync>> {
-    let result = match message.kind.as_str() {
+fn parse<T: DeserializeOwned>(message: &Sse) -> Result<Parsed<T>, Box<dyn std::error::Error + Send + Sync>> {
+    let data = message.data.as_deref().unwrap_or_default();
+    let result = match message.event.as_deref().unwrap_or_default() {
         "start" => None,
-        "reset" => Some(Err(Error::FeedReset(serde_json::from_str::<Reset>(&message.data)?.message))),
-        _ => Some(Ok(serde_json::from_str(&message.data)?)),
+        "reset" => Some(Err(Error::FeedReset(serde_json::from_str::<Reset>(data)?.message))),
+        _ => Some(Ok(serde_json::from_str(data)?)),
     };
     Ok((message.id.as_deref().unwrap_or_default().parse()?, result))
 }
 
-/// A streaming response from a frontend, with its buffered messages.
+/// A streaming response from a frontend.
 struct Connection {
-    response: Response,
+    url: String,
     request_id: String,
-    parser: Parser,
-    received: VecDeque<SseMessage>,
+    messages: BoxStream<'static, Result<Sse, Failure>>,
 }
 
 impl Connection {
     /// Opens the stream at `path`. Returns the connection and its starting cursor.
-    async fn open(bazaar: &Bazaar, path: &str, after: Option<&Cursor>) -> Result<(Self, Cursor), Box<FailedRequest>> {
+    async fn open(bazaar: &Bazaar, path: &str, after: Option<&Cursor>) -> Result<(Self, Cursor), Box<LastAttempt>> {
         // The cursor goes into the query, because a proxy may drop the `Last-Event-ID` header.
         let path = &with_query(path, [parameter("after", after)]);
         let id = &new_request_id();
@@ -236,7 +235,7 @@ impl Connection {
                 return Err(invalid(format!("its content type is not {EVENT_STREAM}")));
             }
             let mut connection =
-                Self { response, request_id: id.clone(), parser: Parser::default(), received: VecDeque::new() };
+                Self { url: response.url().to_string(), request_id: id.clone(), messages: sse::events(response) };
             let cursor = match after {
                 Some(cursor) => cursor.clone(),
                 // A stream sends its starting cursor first. Without it, a reconnect would skip the items in between.
@@ -249,15 +248,14 @@ impl Connection {
     }
 
     /// Reads the next complete message. EOF is a failure, because streams are infinite.
-    async fn next_message(&mut self) -> Result<SseMessage, Failure> {
+    async fn next_message(&mut self) -> Result<Sse, Failure> {
         loop {
-            if let Some(message) = self.received.pop_front() {
+            let message =
+                self.messages.next().await.ok_or_else(|| Failure::Broken("closed by the server".into()))??;
+            // A message without a cursor is not an item. A newer server may send such messages.
+            if message.id.is_some() {
                 return Ok(message);
             }
-            let chunk = timeout(SILENCE_MAX, self.response.chunk()).await.map_err(|_| Failure::Timeout)??;
-            let chunk = chunk.ok_or_else(|| Failure::Broken("closed by the server".into()))?;
-            // A message without a cursor is not an item. A newer server may send such messages.
-            self.received.extend(self.parser.take(&chunk)?.into_iter().filter(|message| message.id.is_some()));
         }
     }
 }

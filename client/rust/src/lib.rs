@@ -71,7 +71,7 @@ pub use crate::{builder::proxy_from_environment, client::Transport};
 pub use crate::{
     builder::{Builder, SetupError},
     client::{Bazaar, CacheUse, Reply, new_key},
-    error::{Error, FailedRequest, Failure},
+    error::{Error, Failure, LastAttempt},
     feed::{Feed, Start},
     pages::Pages,
 };

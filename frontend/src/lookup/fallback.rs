@@ -135,7 +135,7 @@ async fn catalog_or_leader<T>(
             result = &mut leader => (Source::Leader, result),
         },
     };
-    if is_response(&result) {
+    if is_definitive(&result) {
         return result;
     }
     // The source that finished first has failed, so wait for the other one. If both fail, return the catalog's error.
@@ -143,13 +143,13 @@ async fn catalog_or_leader<T>(
         Source::Leader => catalog.await,
         Source::Catalog => {
             let from_leader = leader.await;
-            if is_response(&from_leader) { from_leader } else { result }
+            if is_definitive(&from_leader) { from_leader } else { result }
         }
     }
 }
 
 /// Whether a source returned a definitive result. "Stock not found" is one, so the other source need not be asked.
-fn is_response<T>(result: &Result<T, ApiError>) -> bool {
+fn is_definitive<T>(result: &Result<T, ApiError>) -> bool {
     result.as_ref().err().is_none_or(|error| error.kind == ErrorKind::StockNotFound)
 }
 

@@ -15,8 +15,8 @@
 //! # Example
 //!
 //! Two of three machines are destroyed. The third has a state at index 40, and a log that ends at 42. `bazaar recover`
-//! copies that state, applies entries 41 and 42, and writes a backup. It also reports that the result may be incomplete:
-//! the two lost replicas were a quorum, and could have committed an entry 43 without the third.
+//! copies that state, applies entries 41 and 42, and writes a backup. It also reports that the result may be
+//! incomplete: the two lost replicas were a quorum, and could have committed an entry 43 without the third.
 //!
 //! `bazaar restore` uploads that backup to the survivor and two new replicas. When all have verified it, it tells one
 //! after the other to switch. Each restarts as a member of a new cluster, whose log continues at 43.
@@ -30,7 +30,6 @@
 //!
 //! Start with `switch.rs`.
 
-pub(crate) mod chunks;
 pub(crate) mod manifest;
 pub mod recover;
 pub(crate) mod replacement;

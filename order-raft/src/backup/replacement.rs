@@ -16,12 +16,12 @@ use bazaar_protocol::{
     ReplicaId,
     config::{ClusterConfig, ReplicaConfig},
 };
-use bazaar_runtime::{Caller, backup::read_archive, offload};
+use bazaar_runtime::{Caller, backup::read_archive, http::blocking, offload};
 use futures::{StreamExt, stream::FuturesUnordered};
 use serde::{Deserialize, Serialize, de::IgnoredAny};
 use tokio::time::{sleep, timeout};
 
-use super::{chunks, manifest::check_content};
+use super::manifest::check_content;
 use crate::{
     raft::{data_dir::REPLACEMENT_DIRECTORY, log_store::LogBounds},
     snapshot_dir::SnapshotDir,
@@ -156,7 +156,7 @@ async fn receive(response: reqwest::Response, data: &Path, request: &StateReques
     discard(data).await?;
     let data = data.to_owned();
     let request = request.clone();
-    chunks::consume(response.bytes_stream(), move |archive| unpack(archive, &data, &request)).await
+    blocking::consume(response.bytes_stream(), move |archive| unpack(archive, &data, &request)).await
 }
 
 /// Unpacks a received state into the draft directory, and verifies it. If it meets `request`, it becomes the

@@ -20,6 +20,7 @@ use bazaar_protocol::{
 use bazaar_runtime::{
     ApiFailure, Auth, Json, JsonResponse, Query, Tls,
     backup::{NullSink, Reader},
+    http::blocking,
     offload,
     security::{audit::Requester, auth::tokens::Permission, tls::Identity},
     telemetry::warnings::{self, Topic},
@@ -31,7 +32,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    backup::{chunks, switch, upload},
+    backup::{switch, upload},
     membership::joining::BOOTSTRAP_BODY_BYTES_MAX,
 };
 
@@ -113,7 +114,7 @@ async fn receive_upload(
     let data = shared.restorer.data.clone();
     let runtime = tokio::runtime::Handle::current();
     // The permit moves to the other thread, which continues even if the client disconnects.
-    let received = chunks::consume(body.into_data_stream(), move |input| {
+    let received = blocking::consume(body.into_data_stream(), move |input| {
         let backup = Reader::open(input)?;
         // A racing command may already have made a plan with the stored upload, so keep that one.
         if upload::stored(&data).is_some_and(|stored| stored.backup == backup.id()) {

@@ -1,4 +1,8 @@
 //! Line charts as SVG files.
+//!
+//! `plotters` 0.3 cannot replace this module. It writes fixed colours into each element, and has no way to add a style
+//! sheet or a `<title>`. So the charts would lose their dark theme, the tooltips with exact values, and the label for
+//! screen readers.
 
 use maud::{Markup, PreEscaped, html};
 

@@ -141,20 +141,10 @@ pub fn table_text(table: &Table) -> String {
 
 /// Word-wraps text to `width` characters. A longer word gets its own line.
 pub fn wrapped(text: &str, width: usize) -> String {
-    let mut lines = String::new();
-    // `used` is the number of characters in the current line.
-    let mut used = 0;
-    for word in text.split_whitespace() {
-        let length = word.chars().count();
-        if used > 0 {
-            let fits = used + 1 + length <= width;
-            lines.push(if fits { ' ' } else { '\n' });
-            used = if fits { used + 1 } else { 0 };
-        }
-        lines.push_str(word);
-        used += length;
-    }
-    lines
+    let words = text.split_whitespace().collect::<Vec<_>>().join(" ");
+    // Never split a word, because it may be a flag or an id that the user will copy.
+    let options = textwrap::Options::new(width).break_words(false).word_splitter(textwrap::WordSplitter::NoHyphenation);
+    textwrap::fill(&words, options)
 }
 
 /// Creates a table cell that is green if `is_good`, and red otherwise.

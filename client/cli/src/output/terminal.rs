@@ -6,7 +6,6 @@ use std::{
 };
 
 use anyhow::{Context, Result};
-use bazaar_runtime::process::output::is_dumb_terminal;
 use clap::ValueEnum;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use rustix::{process::getpgrp, termios::tcgetpgrp};
@@ -47,22 +46,14 @@ pub enum Colour {
 impl Colour {
     /// Whether stdout is coloured.
     pub fn wanted(self) -> bool {
-        let is_set = |name| std::env::var_os(name).is_some_and(|value| !value.is_empty());
-        let forced = is_set("CLICOLOR_FORCE") && std::env::var_os("CLICOLOR_FORCE").is_none_or(|value| value != "0");
-        let wanted = self.resolve(is_set("NO_COLOR"), forced, io::stdout().is_terminal() && !is_dumb_terminal());
+        let wanted = match self {
+            Self::Always => true,
+            Self::Never => false,
+            Self::Auto => anstream::AutoStream::choice(&io::stdout()) != anstream::ColorChoice::Never,
+        };
         // The table library reads NO_COLOR itself. Override its decision, because `--color` takes precedence.
         crossterm::style::force_color_output(wanted);
         wanted
-    }
-
-    /// Decides whether to use colours. Only `Auto` uses the arguments, which say whether `NO_COLOR` is set, whether
-    /// `CLICOLOR_FORCE` is set, and whether the output is a terminal that can show colours.
-    fn resolve(self, no_color: bool, forced: bool, is_terminal: bool) -> bool {
-        match self {
-            Self::Always => true,
-            Self::Never => false,
-            Self::Auto => !no_color && (forced || is_terminal),
-        }
     }
 }
 
@@ -205,16 +196,7 @@ pub async fn until_interrupted(endless: impl Future<Output = Result<()>>) -> Res
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::Colour;
-
-    #[test]
-    fn the_flag_wins_over_the_environment_and_the_environment_over_the_terminal() {
-        assert!(Colour::Always.resolve(true, false, false));
-        assert!(!Colour::Never.resolve(false, true, true));
-        assert!(Colour::Auto.resolve(false, false, true) && !Colour::Auto.resolve(false, false, false));
-        assert!(Colour::Auto.resolve(false, true, false), "CLICOLOR_FORCE also colours output to a file");
-        assert!(!Colour::Auto.resolve(true, true, true), "NO_COLOR wins over CLICOLOR_FORCE");
-    }
+/// Whether the terminal does not support escape sequences, as in an editor's shell.
+fn is_dumb_terminal() -> bool {
+    std::env::var_os("TERM").is_some_and(|name| name == "dumb")
 }

@@ -35,6 +35,7 @@
 //! Start with `HttpService::call` in [`middleware`], which has all steps of a request in order.
 
 pub mod access;
+pub mod blocking;
 pub(crate) mod connections;
 pub(crate) mod drain;
 pub mod error;

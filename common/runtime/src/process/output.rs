@@ -62,11 +62,6 @@ fn report_failure() -> bool {
     failure().inspect(print_error).is_some()
 }
 
-/// Whether the terminal does not support escape sequences, as in an editor's shell.
-pub fn is_dumb_terminal() -> bool {
-    std::env::var_os("TERM").is_some_and(|name| name == "dumb")
-}
-
 /// Prints an error with its causes on one line of stderr.
 pub fn print_error(error: &anyhow::Error) {
     let text = format!("{error:#}");

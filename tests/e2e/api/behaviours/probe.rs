@@ -1,6 +1,6 @@
 //! Observes the behaviours of `table.txt` for the Rust client library.
 
-use std::{error::Error as _, fmt::Debug, time::Duration};
+use std::{fmt::Debug, time::Duration};
 
 use anyhow::{Result, bail};
 use bazaar_harness::wait_until;
@@ -112,7 +112,7 @@ async fn storage(bazaar: &Bazaar) -> Result<Vec<String>> {
 
 async fn wrong_port() -> Result<Vec<String>> {
     let error = Bazaar::new(WRONG_PORT)?.retry_for(Duration::ZERO).get_leader().await.unwrap_err();
-    let (Error::Failed(request), Some(_)) = (&error, error.source()) else { bail!("{error:?}") };
+    let Error::Failed(request) = &error else { bail!("{error:?}") };
     let parts = [("URL", WRONG_PORT), ("cause", "Connection refused"), ("request id", &request.request_id)];
     let named: Vec<_> =
         parts.iter().filter(|(_, part)| error.to_string().contains(part)).map(|(name, _)| *name).collect();

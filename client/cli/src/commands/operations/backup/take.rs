@@ -21,15 +21,11 @@ use bazaar_protocol::{
 use bazaar_runtime::{
     Caller,
     backup::{ArchiveError, NullSink, Verified, read_archive},
+    http::blocking::{BodyReader, consume},
 };
-use bytes::{Buf, Bytes};
 use futures::future::join_all;
 use reqwest::Response;
-use tokio::{
-    sync::mpsc,
-    task::spawn_blocking,
-    time::{sleep, timeout},
-};
+use tokio::time::sleep;
 
 use crate::{
     api::{
@@ -38,27 +34,21 @@ use crate::{
     },
     context::Context,
     output::{
-        exit::{CliError, Exit, Failure},
+        exit::{CliError, Exit},
         hint,
     },
 };
 
 const PAUSE: Duration = Duration::from_millis(100);
-/// Gives up on a replica that sends nothing for this long. The whole transfer may take longer.
-const SILENCE_MAX: Duration = Duration::from_secs(30);
-/// The maximum number of chunks that may wait between the download and the thread that verifies them.
-const CHUNKS_WAITING_MAX: usize = 16;
 /// File mode of a backup. It holds every order, so only its owner may read it.
 const PRIVATE: u32 = 0o600;
-
-type Chunk = io::Result<Bytes>;
 
 /// Downloads a backup from `replica`, or from any suitable replica if none is specified. `write` reads the bytes,
 /// verifies them and stores them. It runs on its own thread, so it may block.
 pub(super) async fn take(
     context: &Context,
     replica: Option<ReplicaId>,
-    write: impl FnOnce(ChunkReader) -> Result<Verified> + Send + 'static,
+    write: impl FnOnce(BodyReader) -> Result<Verified> + Send + 'static,
 ) -> Result<Verified> {
     let config = context.cluster()?;
     let caller = context.frontend.caller();
@@ -69,7 +59,7 @@ pub(super) async fn take(
         }
     };
     let (id, response) = context.printer.wait_for("a replica to start the backup", requesting).await?;
-    receive(response, write).await.with_context(|| format!("the backup from replica {id} failed"))
+    consume(response.bytes_stream(), write).await.with_context(|| format!("the backup from replica {id} failed"))
 }
 
 /// Asks replica `id` for a backup. Returns the response, whose body is the backup and has not been read yet.
@@ -118,54 +108,6 @@ fn candidates(mut healths: Vec<Health>) -> Vec<ReplicaId> {
     healths.iter().filter(|health| health.ready).map(|health| health.id).collect()
 }
 
-/// Passes the chunks of the response to the thread that verifies and writes them.
-async fn receive(
-    mut response: Response,
-    write: impl FnOnce(ChunkReader) -> Result<Verified> + Send + 'static,
-) -> Result<Verified> {
-    let (sender, receiver) = mpsc::channel(CHUNKS_WAITING_MAX);
-    let writing = spawn_blocking(move || write(ChunkReader { receiver, current: Bytes::new() }));
-    loop {
-        // The outer result reports a timeout, and the inner one a connection failure. A
-        // chunk of `None` is the end of the response.
-        let chunk = match timeout(SILENCE_MAX, response.chunk()).await {
-            Ok(Ok(Some(chunk))) => Ok(chunk),
-            Ok(Ok(None)) => break,
-            Ok(Err(error)) => Err(io::Error::other(format!("connection lost: {}", Failure::from(error)))),
-            Err(_) => Err(io::Error::other(format!("received nothing for {} s", SILENCE_MAX.as_secs()))),
-        };
-        let is_last = chunk.is_err();
-        // Sending fails if the writer has stopped because of an error. That error is returned after the loop.
-        let sent = sender.send(chunk).await;
-        if sent.is_err() || is_last {
-            break;
-        }
-    }
-    // Dropping the sender tells the writer that the download has ended.
-    drop(sender);
-    writing.await?
-}
-
-/// Lets blocking code read the chunks of a download as one stream of bytes.
-pub(super) struct ChunkReader {
-    receiver: mpsc::Receiver<Chunk>,
-    current: Bytes,
-}
-
-impl Read for ChunkReader {
-    /// Copies bytes from the current chunk, and blocks for the next chunk if none are left. Returns 0 at the end of the
-    /// download.
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while self.current.is_empty() {
-            let Some(chunk) = self.receiver.blocking_recv() else { return Ok(0) };
-            self.current = chunk?;
-        }
-        let read = buffer.len().min(self.current.len());
-        self.current.copy_to_slice(&mut buffer[..read]);
-        Ok(read)
-    }
-}
-
 /// A reader that also writes every byte that it reads from `input` to `output`.
 pub(super) struct Tee<R, W> {
     pub(super) input: R,
@@ -194,7 +136,7 @@ fn copy_verified(input: impl Read, output: &File) -> Result<Verified> {
 
 /// Writes a backup to stdout while verifying it. A closed pipe is an error here, because the reader would have
 /// a truncated backup. Blocks.
-pub(super) fn to_standard_output(input: ChunkReader) -> Result<Verified> {
+pub(super) fn to_standard_output(input: BodyReader) -> Result<Verified> {
     let output = File::from(io::stdout().as_fd().try_clone_to_owned().context("cannot use stdout")?);
     let verified = copy_verified(input, &output)?;
     if output.metadata().is_ok_and(|found| found.is_file()) {
@@ -305,6 +247,7 @@ mod tests {
         backup::{Archive, FORMAT, Manifest},
         storage::snapshot_dir::SnapshotDir,
     };
+    use bytes::Bytes;
     use futures::{StreamExt, stream};
     use parking_lot::Mutex;
     use tokio::{net::TcpListener, sync::oneshot};
@@ -325,7 +268,7 @@ mod tests {
             let _ = seen.await;
             if aborts { Err(io::Error::other("the replica died")) } else { Ok(Bytes::new()) }
         };
-        let chunks = stream::iter(chunks.into_iter().map(Chunk::Ok)).chain(stream::once(end));
+        let chunks = stream::iter(chunks.into_iter().map(io::Result::Ok)).chain(stream::once(end));
         let body = Arc::new(Mutex::new(Some(Body::from_stream(chunks))));
         let response = move || std::future::ready(body.lock().take().expect("one request"));
         let admin = serve(Router::new().route("/admin/backup", post(response))).await;
@@ -366,7 +309,7 @@ mod tests {
         let archive = archive();
         let write = || {
             let draft = DraftFile::begin(&file).unwrap();
-            move |input: ChunkReader| draft.fill(input)
+            move |input: BodyReader| draft.fill(input)
         };
         let half = Bytes::copy_from_slice(&archive[..archive.len() / 2]);
         let mut flipped = archive.clone();
@@ -376,7 +319,8 @@ mod tests {
             (half, false, "truncated: the file ends in file '000007.sst'"),
             (flipped.into(), false, "corrupt: checksum mismatch in file '000007.sst'"),
         ] {
-            let error = receive(response(vec![chunk], aborts).await, write()).await.unwrap_err().to_string();
+            let error =
+                consume(response(vec![chunk], aborts).await.bytes_stream(), write()).await.unwrap_err().to_string();
             assert!(error.starts_with(reason), "{error}");
             assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0);
         }
@@ -384,8 +328,8 @@ mod tests {
         let left = directory.path().join("backup.partial");
         fs::write(&left, "half").unwrap();
         fs::set_permissions(&left, Permissions::from_mode(0o644)).unwrap();
-        let chunks = archive.chunks(archive.len() / (2 * CHUNKS_WAITING_MAX + 1)).map(Bytes::copy_from_slice).collect();
-        receive(response(chunks, false).await, write()).await.unwrap();
+        let chunks = archive.chunks(archive.len() / 33).map(Bytes::copy_from_slice).collect();
+        consume(response(chunks, false).await.bytes_stream(), write()).await.unwrap();
         assert_eq!(fs::read(&file).unwrap(), archive);
         assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, PRIVATE);
         assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 1);
