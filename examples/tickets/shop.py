@@ -65,7 +65,8 @@ def page() -> Response:
     try:
         stock = checkout.bazaar.get_stock(STOCK, timeout=3)
         hold_id = checkout.find_hold(account)
-        hold, bookings = checkout.bazaar.get_basket(hold_id) if hold_id else None, bookings_of(account)
+        hold = checkout.bazaar.get_basket(hold_id) if hold_id else None
+        bookings = bookings_of(account)
     except BazaarError as error:
         logging.warning("cannot read the stock or the baskets: %s", error)
         stock, hold, bookings = None, None, []

@@ -239,7 +239,8 @@ impl PeerClient {
 
     /// Records why the peer did not get a snapshot, unless the reason is the same as last time.
     fn note_refusal(&self, vote: Vote, why: &str) {
-        let (to, PeerNetwork { dialers: Dialers { peers, .. }, on_event, .. }) = (self.target, &self.network);
+        let to = self.target;
+        let PeerNetwork { dialers: Dialers { peers, .. }, on_event, .. } = &self.network;
         let problem = format!("cannot send a snapshot to replica {}: {why}", to.replica);
         let is_new = peers.refusals.note(to, &problem);
         if is_new {
@@ -249,7 +250,8 @@ impl PeerClient {
 
     /// Records that the peer has installed the snapshot up to `index`. The leader then keeps the later entries for it.
     fn note_installed(&self, vote: Vote, index: u64, began: Instant) {
-        let (to, PeerNetwork { dialers: Dialers { peers, .. }, on_event, .. }) = (self.target, &self.network);
+        let to = self.target;
+        let PeerNetwork { dialers: Dialers { peers, .. }, on_event, .. } = &self.network;
         self.peer.state().installed_at = Some(Instant::now());
         peers.refusals.end(&to);
         let took_ms = began.elapsed().as_millis() as u64;

@@ -203,7 +203,8 @@ fn an_interrupted_switch_continues_and_keeps_every_old_file() {
     // A directory in the place of a file makes a step fail: moving an old file, and then recording the result.
     for obstacle in ["before-restored-2/state", "switched.json"] {
         let backup = Backup::take();
-        let (root, aside) = (backup.data(), backup.data().join("before-restored-2"));
+        let root = backup.data();
+        let aside = backup.data().join("before-restored-2");
         old.iter().for_each(|name| fs::write(root.join(name), name).unwrap());
         backup.begin_switch(Some("old"));
         drop(DataDir::open(&aside, DATA_KIND, DATA_FORMAT).unwrap());
@@ -234,7 +235,8 @@ fn a_replica_does_not_stop_for_an_upload_that_has_become_corrupt() {
 fn a_replica_whose_upload_is_deleted_during_a_switch_can_still_start() {
     for has_begun in [false, true] {
         let backup = Backup::take();
-        let (root, aside) = (backup.data(), backup.data().join("before-restored-2"));
+        let root = backup.data();
+        let aside = backup.data().join("before-restored-2");
         fs::write(root.join("identity.json"), "old").unwrap();
         backup.begin_switch(Some("old"));
         if has_begun {

@@ -195,7 +195,8 @@ impl Replica {
         data: &Path,
         caller: Caller,
     ) -> (Self, Queues) {
-        let (leases, clock) = (view.config.leases, view.peers.clock);
+        let leases = view.config.leases;
+        let clock = view.peers.clock;
         let gate = Arc::new(Gate::new(leases, state.clone(), clock));
         let (catalog, catalog_links) = CatalogHolder::new(leases, clock);
         let (submit, submissions) = mpsc::channel(SUBMISSIONS_MAX);
@@ -309,7 +310,8 @@ impl Tasks {
             queues.submissions,
             self.work.clone(),
         ));
-        let (granter, leader) = (node.clone(), node.clone());
+        let granter = node.clone();
+        let leader = node.clone();
         let publish = PublishTask {
             log: log.clone(),
             state: state.clone(),
@@ -388,7 +390,8 @@ impl Tasks {
         let Replica { view, events, .. } = replica;
         let detector = Detector::new(view.raft.clone(), view.peers.clone(), events.clone(), timer_waits_until);
         self.jobs.spawn(detector.run(self.work.clone()));
-        let (frontends, log) = (replica.frontends.clone(), replica.log.clone());
+        let frontends = replica.frontends.clone();
+        let log = replica.log.clone();
         let server = PeerServerConfig {
             raft: view.raft.clone(),
             peers: view.peers.clone(),

@@ -56,7 +56,8 @@ pub async fn run(
 ) -> Result<()> {
     metrics::begin(&[METRICS, DATA]);
     let data = lock_directory(&options.data)?;
-    let (path, id) = (data.path().to_owned(), options.id);
+    let path = data.path().to_owned();
+    let id = options.id;
     offload(move || switch::finish(&path, id)).await.context("cannot finish the restore")?;
     // The restart after a switch keeps the arguments, but `--bootstrap` was meant for the cluster before it.
     if switch::has_happened(data.path()) {

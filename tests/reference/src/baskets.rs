@@ -255,7 +255,8 @@ impl Model {
             for (line, parts) in wanted.iter().zip(&mut kept) {
                 take(&mut unused, line, parts, |old| line.price.or(Some(self.stocks[&old.name].price)));
             }
-            let (mut existing, mut added) = (Vec::new(), Vec::new());
+            let mut existing = Vec::new();
+            let mut added = Vec::new();
             let mut failing = Vec::new();
             after.lines.clear();
             for (index, (line, parts)) in wanted.iter().zip(kept).enumerate() {

@@ -116,7 +116,8 @@ fn a_backup_is_an_ordinary_tar_archive_with_the_manifest_first() {
 
 #[test]
 fn no_escape_sequence_in_a_manifest_passes_or_reaches_the_error() {
-    let (intact, escape) = (manifest_of(&Contents::new()), || "x\x1b[2J".to_owned());
+    let intact = manifest_of(&Contents::new());
+    let escape = || "x\x1b[2J".to_owned();
     let file = SnapshotFile { name: escape(), bytes: 0, crc32: 0 };
     for forged in [
         start_with(&Manifest { cluster_id: escape(), ..intact.clone() }),

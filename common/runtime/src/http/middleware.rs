@@ -201,7 +201,8 @@ impl HttpService {
     /// Starts the span of a request, with the name and the attributes that OpenTelemetry defines for HTTP servers.
     /// Every listener continues its caller's trace, but only a public listener starts new traces.
     fn start_span(&self, request: &Request, id: &RequestId) -> Span {
-        let (method, path) = (request.method(), request.uri().path());
+        let method = request.method();
+        let path = request.uri().path();
         let route = || self.parameters.template_of(path);
         let create = || {
             // A client must not be able to invent span names, or make spans large.

@@ -70,7 +70,9 @@ pub(crate) fn log_request(context: &RequestContext, summary: &RequestSummary<'_>
     let is_failure = response.status().is_server_error();
     let is_logged = is_slow(summary.took) || (is_failure && !summary.may_fail_quietly());
     let took_ms = || u64::try_from(summary.took.as_millis()).unwrap_or(u64::MAX);
-    let (request, method, status) = (&context.id, summary.method, response.status().as_u16());
+    let request = &context.id;
+    let method = summary.method;
+    let status = response.status().as_u16();
     if !is_logged || !may_log() {
         tracing::debug!(
             request = request.as_str(),

@@ -219,7 +219,8 @@ fn a_change_succeeds_only_if_its_result_could_be_confirmed() {
         let id = shop.hold(4);
         let count = QuantityChange::Count { on_hand: 2, since: None };
         shop.update(Update { quantity: Some(count), ..Update::default() }).unwrap();
-        let (before, key) = (shop.read(id), shop.key());
+        let before = shop.read(id);
+        let key = shop.key();
         let outcome = shop.settle(id, BasketAction::Change { lines: lines.clone(), hold_seconds }).unwrap();
         if expected.is_empty() {
             assert_eq!([Ok(outcome), shop.settle(id, CONFIRM)], [Ok(Outcome::Basket { id }); 2], "{lines:?}");

@@ -246,7 +246,8 @@ pub(super) fn count_orders(old: &Path, backup: &StateDb, scratch: &Path) -> Resu
     let total = db.totals()?.orders;
     // Comparing the counts is not enough, because a restored cluster reuses order numbers. So this is a binary search
     // for the last order up to which the digests are equal.
-    let (mut shared, mut shared_max) = (0, total.min(backup.totals()?.orders));
+    let mut shared = 0;
+    let mut shared_max = total.min(backup.totals()?.orders);
     while shared < shared_max {
         let number = (shared + shared_max).div_ceil(2);
         if db.digest_at(number)? == backup.digest_at(number)? {

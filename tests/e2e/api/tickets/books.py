@@ -11,7 +11,8 @@ import checkout
 import payments
 from stock_bazaar import Bazaar
 
-bazaar, catalog = Bazaar(sys.argv[1], retry_seconds=120), Bazaar(sys.argv[2], retry_seconds=120)
+bazaar = Bazaar(sys.argv[1], retry_seconds=120)
+catalog = Bazaar(sys.argv[2], retry_seconds=120)
 checkout.bazaar = bazaar
 payments.create_database()
 

@@ -73,7 +73,8 @@ def start(role):
 
 
 roles = [serve, serve, shop.keep_working, shop.keep_working]
-processes, customers = [start(role) for role in roles], start(run_customers)
+processes = [start(role) for role in roles]
+customers = start(run_customers)
 for kills in itertools.count():
     customers.join(0.3)
     if not customers.is_alive():

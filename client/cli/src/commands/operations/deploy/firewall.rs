@@ -21,7 +21,8 @@ type Addresses = BTreeSet<IpAddr>;
 pub(super) fn print(config: &ClusterConfig, own: ReplicaId, allow: &[String]) -> Result<()> {
     let mut ports = BTreeSet::from([config.frontend.internal.port(), config.frontend.admin.port()]);
     ports.insert(config.catalog.service.port());
-    let (mut own_addresses, mut others) = (Addresses::new(), Vec::new());
+    let mut own_addresses = Addresses::new();
+    let mut others = Vec::new();
     for replica in &config.replicas {
         let addresses = resolve(replica.service.host())?;
         if replica.id == own {

@@ -114,7 +114,8 @@ pub(super) async fn step(context: &Context, StepArgs { process, stops_nothing, c
         }
     }
     let report = look(context).await?;
-    let (before, had_leader) = (Condition::of(*process, &report), report.has_leader());
+    let before = Condition::of(*process, &report);
+    let had_leader = report.has_leader();
     if let [program, arguments @ ..] = &command[..] {
         let status = Command::new(program).args(arguments).status().with_context(|| format!("cannot run {program}"))?;
         ensure!(status.success(), "{program} failed for {process} ({status})");

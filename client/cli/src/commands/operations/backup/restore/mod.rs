@@ -137,7 +137,8 @@ impl Restore<'_> {
             let voters = health.voters.iter().map(|voter| voter.id).collect();
             Ok::<_, Failure>(Seen { view, voters, expected_cluster: health.expected_cluster_id })
         };
-        let (mut seen, mut silent) = (Vec::new(), Vec::new());
+        let mut seen = Vec::new();
+        let mut silent = Vec::new();
         for (replica, response) in self.replicas.iter().zip(join_all(self.replicas.iter().map(ask)).await) {
             let id = replica.id;
             match response {

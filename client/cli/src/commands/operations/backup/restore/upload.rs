@@ -72,7 +72,8 @@ impl Backup {
         let mut start = Vec::new();
         let reader = Reader::open(Tee { input: rest.by_ref(), output: &mut start });
         let reader = reader.with_context(|| format!("invalid backup {shown}"))?;
-        let (id, manifest) = (reader.id().to_owned(), reader.manifest().clone());
+        let id = reader.id().to_owned();
+        let manifest = reader.manifest().clone();
         let is_pipe = !rest.metadata().is_ok_and(|metadata| metadata.is_file());
         Ok(Self { id, manifest, content: Content { chunks: read_chunks(start, rest), is_pipe } })
     }
