@@ -18,6 +18,10 @@ pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long an idle connection is kept for reuse. This is well below the servers' idle timeout, so that no request
 /// races with the server closing the connection.
 const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+/// TCP probes a connection that has been idle for this long. If a machine loses power and restarts while we wait for its
+/// response, nothing else tells us that the connection is gone. The upload of a backup depends on it: that request has
+/// no timeout, and the restarted replica passes every liveness check.
+const TCP_KEEPALIVE: Duration = Duration::from_secs(5);
 
 /// Why a call or link handshake failed.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
@@ -48,7 +52,10 @@ pub struct UserToken {
     pub over_http: bool,
 }
 
-/// An HTTP client for calls between processes. Clones share its connection pool.
+/// An HTTP client for calls between processes, and for the CLI.
+///
+/// The calls that return a [`CallError`] each use a new connection. Requests that the caller builds itself, such as
+/// those of the CLI, reuse connections from a pool that clones share.
 #[derive(Debug, Clone)]
 pub struct Caller {
     has_tls: bool,
@@ -68,6 +75,7 @@ impl Caller {
     fn with(connector: &Connector, builder: reqwest::ClientBuilder) -> Self {
         let client = builder
             .tcp_nodelay(true)
+            .tcp_keepalive(TCP_KEEPALIVE)
             .connect_timeout(CONNECT_TIMEOUT)
             .pool_idle_timeout(POOL_IDLE_TIMEOUT)
             .redirect(reqwest::redirect::Policy::none())

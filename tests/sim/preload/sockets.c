@@ -9,6 +9,7 @@
 
 #include <fcntl.h>
 #include <netinet/in.h>
+#include <netinet/tcp.h>
 #include <signal.h>
 #include <stdarg.h>
 #include <sys/epoll.h>
@@ -26,6 +27,8 @@ struct socket {
     int error, files;
     /* The address in the upper bits, and the port in the lower 16. */
     int64_t local, peer;
+    /* The idle time before a keepalive probe in nanoseconds, or 0 for none. It must be set before `connect`. */
+    int64_t keepalive;
     /* Received bytes from `start` to `end`, or the accept queue. */
     char *buffer;
     size_t start, end;
@@ -163,7 +166,7 @@ int listen(int file, int backlog) {
 int connect(int file, __CONST_SOCKADDR_ARG address, socklen_t length) {
     struct socket *socket = socket_of(file);
     socket->peer = pack(address.__sockaddr__);
-    tell_kernel(CONNECT, socket->id, socket->peer, NULL, 0);
+    tell_kernel(CONNECT, socket->id, socket->peer, &socket->keepalive, sizeof socket->keepalive);
     return fail(EINPROGRESS);
 }
 
@@ -211,7 +214,12 @@ int getpeername(int file, __SOCKADDR_ARG address, socklen_t *length) {
     return unpack(socket_of(file)->peer, address.__sockaddr__, length);
 }
 
-int setsockopt(int file, int level, int name, const void *value, socklen_t length) { return 0; }
+int setsockopt(int file, int level, int name, const void *value, socklen_t length) {
+    if (is_socket(file) && level == IPPROTO_TCP && name == TCP_KEEPIDLE) {
+        socket_of(file)->keepalive = *(const int *)value * SECOND;
+    }
+    return 0;
+}
 
 int getsockopt(int file, int level, int name, void *value, socklen_t *length) {
     if (!is_socket(file) || level != SOL_SOCKET || name != SO_ERROR) return fail(ENOPROTOOPT);

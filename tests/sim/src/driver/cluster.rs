@@ -50,6 +50,8 @@ const RESTART_PAUSE: Duration = Duration::from_secs(1);
 const OBSERVE_EVERY: Duration = Duration::from_millis(250);
 /// A process that takes longer to stop after SIGTERM is killed, as under systemd.
 const STOP_MAX: Duration = Duration::from_secs(30);
+/// A command that runs for longer counts as hung. Some have longer timeouts, but only for far more data than a run has.
+const COMMAND_MAX: Duration = Duration::from_secs(300);
 
 /// A process, and its machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -360,7 +362,7 @@ pub(super) async fn command(context: &Context, program: &str, arguments: &str) -
     }
 }
 
-/// Runs a binary on this machine, and returns how it exited and all its output. Fails if it panics.
+/// Runs a binary on this machine, and returns how it exited and all its output. Fails if it panics or hangs.
 pub(super) async fn run_on(context: &Context, host: Host, program: &str, arguments: &str) -> Result<(Exit, String)> {
     context.commands.update(|commands| commands + 1);
     let output = PathBuf::from(format!("output-{}", context.commands.get()));
@@ -374,9 +376,11 @@ pub(super) async fn run_on(context: &Context, host: Host, program: &str, argumen
         output: output.clone(),
         restart_reasons: Vec::new(),
     };
-    let exit = program.run().await?;
+    let exit = timeout(COMMAND_MAX, program.run()).await;
     let text = fs::read_to_string(&output)?;
     fs::remove_file(output)?;
+    let Ok(exit) = exit else { bail!("the command '{arguments}' hangs: {text}") };
+    let exit = exit?;
     ensure!(!text.contains(PANIC), "the command '{arguments}' {exit}: {text}");
     Ok((exit, text.trim_end().to_owned()))
 }

@@ -114,9 +114,9 @@ impl Kernel {
             (time.max(self.now), *index)
         });
         let (time, index) = wanted.min().expect("the driver is never paused");
-        if let Some(arrival) = self.network.next_arrival().filter(|arrival| *arrival <= time) {
-            self.now = arrival;
-            self.network.deliver_next();
+        if let Some(event) = self.network.next_event().filter(|event| *event <= time) {
+            self.now = event;
+            self.network.handle_next();
         } else {
             ensure!(time < RUN_MAX, "the driver is blocked forever");
             self.now = time;
@@ -215,7 +215,7 @@ impl Kernel {
             Call::Set(host, setting) => self.set(host, setting),
             Call::Impair(id, links, impairment) => _ = self.network.impairments.insert(id, (links, impairment)),
             Call::Mend(id) => _ = self.network.impairments.remove(&id),
-            Call::Reset(host) => self.network.reset_all(host),
+            Call::Reset(host) => self.network.reset_all(self.now, host),
         }
         self.reply(caller, None);
         Ok(())

@@ -1,5 +1,8 @@
 //! TCP between machines. Bytes arrive in order or not at all; a lost packet delays those behind it until it is
 //! retransmitted.
+//!
+//! After a power loss or a reset, one end of a connection is gone without a word. The other end finds out when it next
+//! sends something. That can be a keepalive probe, but only if its process has asked for those.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -50,6 +53,8 @@ struct End {
     /// With the time at which each arrives, unless an earlier one is late.
     in_flight: VecDeque<(Nanos, Packet)>,
     retransmit_after: Nanos,
+    /// The idle time after which it sends a probe.
+    keepalive: Option<Nanos>,
 }
 
 #[derive(Debug)]
@@ -60,6 +65,8 @@ pub(super) struct Network {
     listeners: BTreeMap<(Host, u16), Socket>,
     /// The next arrival time for each end with packets in flight.
     arrivals: BTreeSet<(Nanos, usize)>,
+    /// When each end that has lost its peer sends a keepalive probe. Other probes would change nothing.
+    probes: BTreeSet<(Nanos, usize)>,
     pub(super) impairments: BTreeMap<u64, (Vec<(Host, Host)>, Impairment)>,
     pub(super) unpowered: BTreeSet<Host>,
     /// Messages for processes, drained by the kernel.
@@ -75,6 +82,7 @@ impl Network {
             by_socket: BTreeMap::new(),
             listeners: BTreeMap::new(),
             arrivals: BTreeSet::new(),
+            probes: BTreeSet::new(),
             impairments: BTreeMap::new(),
             unpowered: BTreeSet::new(),
             delivered: Vec::new(),
@@ -91,8 +99,11 @@ impl Network {
             (Kind::Connect, _) => {
                 let end = self.ends.len();
                 for (host, socket) in [(host, Some(socket)), (Host((message.value >> 16) as u8), None)] {
-                    self.ends.push(End { host, socket, in_flight: VecDeque::new(), retransmit_after: RETRANSMIT_MIN });
+                    let in_flight = VecDeque::new();
+                    self.ends.push(End { host, socket, in_flight, retransmit_after: RETRANSMIT_MIN, keepalive: None });
                 }
+                let idle = Nanos::from_ne_bytes(message.bytes.try_into().expect("the runtime sends one word"));
+                self.ends[end].keepalive = (idle > 0).then_some(idle);
                 self.by_socket.insert(socket, end);
                 self.send(now, end, Packet::Syn { port });
             }
@@ -119,17 +130,17 @@ impl Network {
     }
 
     /// Resets the connections of a machine. Their peers find out when they send the next packet.
-    pub(super) fn reset_all(&mut self, host: Host) {
+    pub(super) fn reset_all(&mut self, now: Nanos, host: Host) {
         let own = self.by_socket.values().filter(|end| self.ends[**end].host == host);
         for end in own.copied().collect::<Vec<_>>() {
-            self.fail(end, Errno::CONNRESET);
+            self.fail(now, end, Errno::CONNRESET);
         }
     }
 
     fn close(&mut self, now: Nanos, end: usize) {
         self.detach(end);
         if self.unpowered.contains(&self.ends[end].host) {
-            self.drop_packets(end);
+            self.vanish(now, end);
         } else {
             self.send(now, end, Packet::Fin);
             // A peer blocked on buffer space must learn that nobody is reading. Its next packet triggers a reset.
@@ -143,15 +154,17 @@ impl Network {
         }
     }
 
-    fn drop_packets(&mut self, end: usize) {
+    /// Drops the packets of a detached end, so that its peer is not told.
+    fn vanish(&mut self, now: Nanos, end: usize) {
         self.ends[end].in_flight.clear();
         self.arrivals.retain(|(_, sender)| *sender != end);
+        self.probes.extend(self.ends[end ^ 1].keepalive.map(|idle| (now + idle, end ^ 1)));
     }
 
-    fn fail(&mut self, end: usize, error: Errno) {
+    fn fail(&mut self, now: Nanos, end: usize, error: Errno) {
         self.tell(end, Kind::Failed, error.raw_os_error().into(), Vec::new());
         self.detach(end);
-        self.drop_packets(end);
+        self.vanish(now, end);
     }
 
     fn tell(&mut self, end: usize, kind: Kind, value: i64, bytes: Vec<u8>) {
@@ -181,12 +194,26 @@ impl Network {
         self.ends[end].in_flight.push_back((arrival, packet));
     }
 
-    pub(super) fn next_arrival(&self) -> Option<Nanos> {
-        self.arrivals.first().map(|(time, _)| *time)
+    /// When the next packet arrives or the next probe is due.
+    pub(super) fn next_event(&self) -> Option<Nanos> {
+        self.arrivals.first().into_iter().chain(self.probes.first()).map(|(time, _)| *time).min()
+    }
+
+    /// Handles the event at [`Self::next_event`].
+    pub(super) fn handle_next(&mut self) {
+        match self.probes.first().copied().filter(|(time, _)| Some(*time) == self.next_event()) {
+            Some((now, end)) => {
+                self.probes.pop_first();
+                if self.ends[end].socket.is_some() {
+                    self.send(now, end, Packet::Data(Vec::new()));
+                }
+            }
+            None => self.deliver_next(),
+        }
     }
 
     /// Delivers the packets that arrive next, or schedules their retransmission.
-    pub(super) fn deliver_next(&mut self) {
+    fn deliver_next(&mut self) {
         let Some((now, end)) = self.arrivals.pop_first() else { return };
         let impairments = self.impairments_of(end);
         let is_dropped = |packet: &Packet| {
@@ -221,7 +248,7 @@ impl Network {
             Packet::Data(bytes) => self.tell(end, Kind::Data, 0, bytes),
             Packet::Room(bytes) => self.tell(end, Kind::Room, bytes, Vec::new()),
             Packet::Fin => self.tell(end, Kind::End, 0, Vec::new()),
-            Packet::Reset(error) => self.fail(end, error),
+            Packet::Reset(error) => self.fail(now, end, error),
         }
     }
 
@@ -237,5 +264,41 @@ impl Network {
         let accepted = Message::new(Kind::Accepted, listener.id, socket.id);
         self.delivered.push((listener.process, Message { bytes: peer.to_ne_bytes().into(), ..accepted }));
         self.send(now, end, Packet::SynAck);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::SeedableRng;
+
+    use super::*;
+
+    /// Handles all events, and returns the kinds of the messages for the processes.
+    fn settle(network: &mut Network) -> Vec<Kind> {
+        while network.next_event().is_some() {
+            network.handle_next();
+        }
+        network.delivered.drain(..).map(|(_, message)| message.kind).collect()
+    }
+
+    #[test]
+    fn only_a_client_with_keepalive_notices_that_its_server_has_lost_power() {
+        const SECOND: Nanos = 1_000_000_000;
+        const PORT: i64 = 80;
+        let server = Host(2);
+        let listener = Socket { process: 2, id: 1 };
+        for (keepalive, expected) in [(0, vec![]), (5 * SECOND, vec![Kind::Failed])] {
+            let mut network = Network::new(StdRng::seed_from_u64(1));
+            network.handle(0, server, listener, Message::new(Kind::Listen, listener.id, PORT));
+            let address = i64::from(server.0) << 16 | PORT;
+            let connect = Message { bytes: keepalive.to_ne_bytes().into(), ..Message::new(Kind::Connect, 1, address) };
+            network.handle(0, Host(1), Socket { process: 1, id: 1 }, connect);
+            assert_eq!(settle(&mut network), [Kind::Accepted, Kind::Connected]);
+
+            network.unpowered.insert(server);
+            network.close_all(SECOND, listener.process);
+            network.unpowered.remove(&server);
+            assert_eq!(settle(&mut network), expected);
+        }
     }
 }

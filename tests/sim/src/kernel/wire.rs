@@ -10,7 +10,7 @@ pub(super) enum Kind {
     Idle,
     /// The value is an address.
     Listen,
-    /// The value is an address.
+    /// The value is an address, and the bytes are the idle time before a keepalive probe, or 0 for none.
     Connect,
     Connected,
     /// For a listener. The value is the new socket, and the bytes are the address of the peer.
