@@ -220,7 +220,8 @@ impl HttpService {
                 "error.type" = Empty,
             )
         };
-        match traces::extract(|name| request.headers().get(name)?.to_str().ok()) {
+        let values = |name: &str| request.headers().get_all(name).iter().filter_map(|it| it.to_str().ok()).collect();
+        match traces::extract(values) {
             Some(parent) => traces::continued([&parent], create),
             // Internal listeners never start traces. Neither do probes, which would flood the collector.
             None if traces::is_on() && (!self.is_public() || matches!(path, "/livez" | "/readyz")) => Span::none(),

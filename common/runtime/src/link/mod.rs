@@ -151,7 +151,9 @@ impl Cause {
     pub fn scope<F: Future>(self, name: &'static str, work: F) -> impl Future<Output = F::Output> {
         let id = self.request.and_then(|id| RequestId::from_sender(id.as_bytes(), REQUEST_ID_BYTES_MAX));
         let Some(id) = id else { return Either::Left(work) };
-        let parent = self.trace.and_then(|headers| traces::extract(|name| headers.get(name).map(String::as_str)));
+        let parent = self
+            .trace
+            .and_then(|headers| traces::extract(|name| Vec::from_iter(headers.get(name).map(String::as_str))));
         let create =
             || tracing::debug_span!("message", otel.name = name, otel.kind = "server", request.id = id.as_str());
         let span = traces::continued(&parent, create);

@@ -134,10 +134,21 @@ impl CommonArgs {
 fn parse_log_filter(text: &str) -> Result<Targets> {
     let parts: Vec<&str> = text.split(',').map(str::trim).filter(|part| !part.is_empty()).collect();
     let default = if parts.contains(&"off") { None } else { Some(LOG_FILTER_DEFAULT) };
-    let form =
-        "use a level and exceptions, such as info,openraft=error; the levels are off, error, warn, info, debug, trace";
-    let filter = default.into_iter().chain(parts).collect::<Vec<_>>().join(",").parse();
-    filter.map_err(|_| anyhow!("invalid log filter '{text}'; {form}"))
+    let is_supported = parts.iter().all(|part| starts_with_module_or_level(part));
+    let filter = default.into_iter().chain(parts).collect::<Vec<_>>().join(",").parse().ok();
+    filter.filter(|_| is_supported).with_context(|| {
+        format!(
+            "invalid log filter '{text}'; use a level and exceptions for modules, such as info,openraft=error; the \
+             levels are off, error, warn, info, debug, trace"
+        )
+    })
+}
+
+/// [`Targets`] accepts any text as a module. It would ignore a filter on spans, such as `[request]=debug`, and an empty
+/// module would match all.
+fn starts_with_module_or_level(part: &str) -> bool {
+    let name = part.split_once('=').map_or(part, |(name, _)| name);
+    !name.is_empty() && name.chars().all(|letter| letter.is_alphanumeric() || "_-:.".contains(letter))
 }
 
 /// Reads and parses the cluster's configuration file. Errors include the path.
@@ -340,6 +351,8 @@ mod tests {
                 "{text}"
             );
         }
-        assert!(parse_log_filter("info,openraft=bogus").unwrap_err().to_string().contains("the levels are"));
+        for invalid in ["info,openraft=bogus", "=", "=debug", "[request]=debug", "warn debug", "info/text"] {
+            assert!(parse_log_filter(invalid).unwrap_err().to_string().contains("the levels are"), "{invalid}");
+        }
     }
 }

@@ -17,7 +17,7 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 pub use opentelemetry::trace::SpanContext;
 use opentelemetry::{
     propagation::TextMapPropagator,
@@ -57,15 +57,15 @@ pub(crate) fn is_on() -> bool {
     IS_ON.load(Ordering::Relaxed)
 }
 
-/// The caller's span, sampled or not, according to the headers that `header` looks up. `None` if they are missing or
-/// invalid, or if tracing is off.
-pub(crate) fn extract<'a>(header: impl Fn(&str) -> Option<&'a str>) -> Option<SpanContext> {
+/// The caller's span, sampled or not, according to the headers whose values `header` looks up. `None` if they are
+/// missing or invalid, or if tracing is off.
+pub(crate) fn extract<'a>(header: impl Fn(&str) -> Vec<&'a str>) -> Option<SpanContext> {
     if !is_on() {
         return None;
     }
-    let value =
-        |name: &str| Some((name.to_owned(), header(name).filter(|it| it.len() <= HEADER_BYTES_MAX)?.to_owned()));
-    let headers: TraceHeaders = HEADERS.into_iter().filter_map(value).collect();
+    // A sender may split `tracestate` into several headers.
+    let mut headers = TraceHeaders::from(HEADERS.map(|name| (name.to_owned(), header(name).join(","))));
+    headers.retain(|_, value| (1..=HEADER_BYTES_MAX).contains(&value.len()));
     let context = TraceContextPropagator::new().extract_with_context(&opentelemetry::Context::new(), &headers);
     Some(context.span().span_context().clone()).filter(SpanContext::is_valid)
 }
@@ -124,13 +124,22 @@ impl Traces {
     /// Sends spans to the collector at `endpoint`, which does not include the path `/v1/traces`. The SDK reads
     /// its sampler and its batch sizes from the standard variables.
     pub(crate) fn start(client: reqwest::ClientBuilder, endpoint: &str, runtime: Handle) -> Result<Self> {
+        // The exporter would not send them, and the address appears in logs and errors.
+        ensure!(
+            !endpoint.contains('@'),
+            "the OpenTelemetry collector address must not contain credentials; put them in OTEL_EXPORTER_OTLP_HEADERS"
+        );
         let client = client.timeout(EXPORT_TIMEOUT).build().context("cannot create the HTTP client for traces")?;
         let url = format!("{}/v1/traces", endpoint.trim_end_matches('/'));
         let exporter = OtlpExporter::builder().with_http().with_http_client(client).with_protocol(Protocol::HttpBinary);
         let exporter = exporter.with_endpoint(url).with_timeout(EXPORT_TIMEOUT).build();
         let exporter = exporter.with_context(|| format!("invalid OpenTelemetry collector address '{endpoint}'"))?;
         let provider = SdkTracerProvider::builder()
-            .with_batch_exporter(OnRuntime { exporter: Arc::new(exporter), runtime })
+            .with_batch_exporter(OnRuntime {
+                exporter: Arc::new(exporter),
+                runtime,
+                is_failing: AtomicBool::new(false),
+            })
             .with_resource(Resource::builder().with_service_name(process_name()).build())
             .build();
         IS_ON.store(true, Ordering::Relaxed);
@@ -173,17 +182,23 @@ fn process_name() -> String {
 struct OnRuntime {
     exporter: Arc<OtlpExporter>,
     runtime: Handle,
+    /// Whether the last export has failed.
+    is_failing: AtomicBool,
 }
 
 impl SpanExporter for OnRuntime {
-    /// Sends a batch of spans in a task on the tokio runtime, and waits for it. A failure is counted and logged.
+    /// Sends a batch of spans in a task on the tokio runtime, and waits for it. Every failure is counted, and the
+    /// first in a row is logged.
     async fn export(&self, batch: Vec<SpanData>) -> OTelSdkResult {
         let exporter = Arc::clone(&self.exporter);
         let sent = self.runtime.spawn(async move { exporter.export(batch).await }).await;
         let result = sent.unwrap_or_else(|error| Err(OTelSdkError::InternalFailure(error.to_string())));
+        let was_failing = self.is_failing.swap(result.is_err(), Ordering::Relaxed);
         if let Err(error) = &result {
             TRACE_EXPORT_FAILURES.counter().increment(1);
-            tracing::debug!(%error, "cannot send spans to the collector");
+            if !was_failing {
+                tracing::warn!(%error, "cannot send traces to the collector");
+            }
         }
         result
     }
@@ -210,14 +225,24 @@ mod tests {
         let long = vec![format!("a={}", "x".repeat(200)); 3].join(",");
         for (parent, state, expected) in [
             (SAMPLED, "a=1,b=2", [Some(SAMPLED), Some("a=1,b=2")]),
+            (SAMPLED, "a=1\nb=2", [Some(SAMPLED), Some("a=1,b=2")]),
             (SAMPLED, &long, [Some(SAMPLED), None]),
             (&unsampled, "", [Some(&unsampled), None]),
             ("00-0af7651916cd43dd8448eb211c80319c-0000000000000000-01", "a=1", [None, None]),
             ("", "a=1", [None, None]),
         ] {
-            let span = extract(|name| Some(if name == "traceparent" { parent } else { state }));
+            let span = extract(|name| if name == "traceparent" { parent } else { state }.lines().collect());
             let sent = span.as_ref().map(inject).unwrap_or_default();
             assert_eq!(HEADERS.map(|name| sent.get(name).map(String::as_str)), expected, "{parent} {state}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_collector_address_with_a_password_is_refused_without_repeating_it() {
+        for url in ["http://me:secret@collector:4318", "http://me:secret word@collector", "me:secret@collector"] {
+            let error = Traces::start(crate::security::tls::http_client(), url, Handle::current()).unwrap_err();
+            let error = format!("{error:#}");
+            assert!(error.contains("OTEL_EXPORTER_OTLP_HEADERS") && !error.contains("secret"), "{error}");
         }
     }
 }
