@@ -26,9 +26,8 @@
 //! # The feature `internal`
 //!
 //! This crate and `bazaar_shop` are published only because the client library `stock-bazaar` exposes some of their
-//! types. The library turns the `internal` feature off, which leaves out what only our binaries need, with its
-//! dependencies. The types that may grow are then `non_exhaustive`. Our binaries keep the compiler's exhaustiveness
-//! checks.
+//! types. The feature `internal` adds what only our binaries need, with its dependencies. Without it, the types that
+//! may grow are `non_exhaustive`. Our binaries keep the compiler's exhaustiveness checks.
 //!
 //! # An example
 //!
