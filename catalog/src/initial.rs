@@ -20,7 +20,7 @@ const CHUNK_LISTINGS_MAX: usize = 1_000;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// The maximum number of warnings about stocks that were added to the file after the first start.
 const ADDED_LATER_MAX: usize = 20;
-/// How often to check whether the copy is current.
+/// How often to check whether the mirror is current.
 const CHECK_EVERY: Duration = Duration::from_millis(50);
 
 /// Lists the initial `stocks` if this is the cluster's first start. Returns when that is done, or at shutdown.
@@ -33,10 +33,10 @@ pub(crate) async fn list_stocks(
     shutdown.run_until_cancelled(list_missing(&catalog, &replicas, &stocks, &shutdown)).await;
 }
 
-/// Waits until the copy is current, lists the stocks that the first start has not listed yet, and marks the catalog as
-/// having its initial stocks. A stock that was added to the file later only gets a warning.
+/// Waits until the mirror is current, lists the stocks that the first start has not listed yet, and marks the catalog
+/// as having its initial stocks. A stock that was added to the file later only gets a warning.
 async fn list_missing(catalog: &Catalog, replicas: &Replicas, stocks: &[Listing], shutdown: &CancellationToken) {
-    // Until the copy is current, it may be missing stocks that were listed earlier.
+    // Until the mirror is current, it may be missing stocks that were listed earlier.
     while catalog.read().serving(catalog.clock.now()) != Serving::Yes {
         tokio::time::sleep(CHECK_EVERY).await;
     }

@@ -16,7 +16,7 @@
 //!
 //! # Invariants
 //!
-//! - The order log is the source of truth. The catalog never originates a stock change, and its copy can be deleted.
+//! - The order log is the source of truth. The catalog never originates a stock change, and its mirror can be deleted.
 //! - Without a lease, the catalog serves only lookups that accept a stale value.
 //! - Lookups see a change only when no cache can return the old value any more.
 //!

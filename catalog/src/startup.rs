@@ -86,8 +86,8 @@ pub async fn run(
     tasks.wait().await;
     catalog.close().await;
     if let Some(Replaced { successor }) = result.as_ref().err().and_then(|error| error.downcast_ref()) {
-        // The replicas now belong to the cluster `successor`, in which this copy's log index is meaningless. So empty
-        // the copy; the new leader sends all stocks after the next start.
+        // The replicas now belong to the cluster `successor`, in which this mirror's log index is meaningless. So empty
+        // the mirror; the new leader sends all stocks after the next start.
         store.write(successor, &Change::to_empty())?;
     }
     result.and(store.flush().map_err(Into::into))

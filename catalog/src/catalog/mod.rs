@@ -182,7 +182,7 @@ impl Catalog {
         }
     }
 
-    /// Builds the reply that reports the copy's stored and exposed log indexes to the leader.
+    /// Builds the reply that reports the mirror's stored and exposed log indexes to the leader.
     fn reply(&self) -> PublishReply {
         self.read().reply(self.clock.now())
     }
@@ -231,7 +231,7 @@ impl Catalog {
     }
 
     /// Replaces all stocks with the leader's `snapshot`, and returns once lookups see them. A snapshot that is not
-    /// newer than the copy is ignored.
+    /// newer than the mirror is ignored.
     pub(crate) async fn replace(
         self: &Arc<Self>,
         cluster: Arc<str>,
@@ -241,8 +241,8 @@ impl Catalog {
         self.detached(async move { catalog.apply_inventory(cluster, snapshot).await }).await
     }
 
-    /// Empties the copy after the leader finds that it does not match the order log. Also sets a warning for operators.
-    /// Returns once no cache can return a stock from the old copy.
+    /// Empties the mirror after the leader finds that it does not match the order log, and warns the operator.
+    /// Returns once no cache can return a stock from the old mirror.
     pub(crate) async fn discard(self: &Arc<Self>, cluster: Arc<str>) -> Result<Published, ApiError> {
         let catalog = Arc::clone(self);
         self.detached(async move {
@@ -289,7 +289,7 @@ impl Catalog {
         task.await.unwrap_or_else(|error| Err(self.fail(anyhow!("a publish task failed: {error}"))))
     }
 
-    /// Checks a batch, stores it and exposes it. If the batch is inconsistent with the stocks in the copy, nothing is
+    /// Checks a batch, stores it and exposes it. If the batch is inconsistent with the stocks in the mirror, nothing is
     /// stored, and the reply asks the leader for the full inventory.
     async fn apply_batch(&self, cluster: &str, batch: PublishBatch) -> Result<Published, ApiError> {
         let store = self.store.lock().await;
@@ -311,7 +311,7 @@ impl Catalog {
                 return Ok((PublishReply { needs_inventory: true, ..self.reply() }, Duration::ZERO));
             }
         };
-        // The batch starts after the end of the copy. `change` is empty then, and the reply says where to start.
+        // The batch starts after the end of the mirror. `change` is empty then, and the reply says where to start.
         if batch.previous > applied {
             metrics::PUBLISH_GAPS.counter().increment(1);
         }
@@ -323,7 +323,7 @@ impl Catalog {
         Ok((self.reply(), waited))
     }
 
-    /// Stores and exposes a full inventory, unless the copy is at least as new. The write runs on another thread,
+    /// Stores and exposes a full inventory, unless the mirror is at least as new. The write runs on another thread,
     /// because an inventory can be large.
     async fn apply_inventory(
         self: Arc<Self>,
@@ -341,7 +341,7 @@ impl Catalog {
     }
 
     /// Writes an inventory to disk, and returns the change to expose. Returns `None` if the inventory is not newer than
-    /// the copy. This blocks the thread.
+    /// the mirror. This blocks the thread.
     fn store_inventory(
         &self,
         store: &dyn Store,

@@ -1,4 +1,4 @@
-//! Checks what a leader publishes, so that the copy only moves forward and misses no change (lease rule R9).
+//! Checks what a leader publishes, so that the mirror only moves forward and misses no change (lease rule R9).
 //!
 //! Requests can be delayed, duplicated, or from a deposed leader. None of that makes their content wrong, because
 //! committed entries never change (Raft, figure 3, State Machine Safety). So the checks need no term.
@@ -19,7 +19,7 @@ use super::{BatchVerdict, Change, Mirror, StockUpdate};
 const STOCK_VERSION_MAX: u64 = 1 << 53;
 
 impl Mirror {
-    /// Decides what to do with a batch from the leader. The batch is applied only if it starts at exactly the copy's
+    /// Decides what to do with a batch from the leader. The batch is applied only if it starts at exactly the mirror's
     /// log index, and if each change continues the version of its stock (lease rule R9).
     ///
     /// # Errors
@@ -40,7 +40,7 @@ impl Mirror {
         if *previous != self.applied {
             // A batch that starts later leaves a gap, for example after a crash that lost writes. Stocks that changed
             // only in the gap would stay stale. A batch that starts earlier was duplicated or reordered. Its changes
-            // are merged, so the new part cannot be checked on its own. In both cases the copy is unchanged, and the
+            // are merged, so the new part cannot be checked on its own. In both cases the mirror is unchanged, and the
             // reply tells the leader where to start.
             return Ok(BatchVerdict::Apply(self.empty_change()));
         }
@@ -50,9 +50,9 @@ impl Mirror {
                 records += 1;
             }
             if !self.is_continued_by(change) || !is_in_range(&change.stock) || records > STOCKS_MAX {
-                // The copy and the leader disagree at the same log index, so other stocks may be wrong, too. Applying
-                // nothing keeps the copy below `through`, so the leader's inventory will be accepted as newer. If that
-                // inventory is lost, the next batch ends up here again, even after a restart or an election.
+                // The mirror and the leader disagree at the same log index, so other stocks may be wrong, too. Applying
+                // nothing keeps the mirror below `through`, so the leader's inventory will be accepted as newer. If
+                // that inventory is lost, the next batch ends up here again, even after a restart or an election.
                 return Ok(BatchVerdict::NeedsInventory(*change));
             }
         }
@@ -68,7 +68,7 @@ impl Mirror {
         Change { through: self.applied, update: StockUpdate::Changed(Vec::new()) }
     }
 
-    /// Whether `change` directly follows the copy: its previous version must equal the copy's version of that stock
+    /// Whether `change` directly follows the mirror: its previous version must equal the mirror's version of that stock
     /// (`None` for a new stock), and its new version must be higher.
     fn is_continued_by(&self, change: &StockChange) -> bool {
         // Removed stocks count, because their versions continue when they are relisted.
@@ -76,7 +76,7 @@ impl Mirror {
         change.previous_version == own && change.stock.version > own.unwrap_or(0)
     }
 
-    /// Whether `inventory` should replace the copy. It does only if its log index is higher, so that lookups never
+    /// Whether `inventory` should replace the mirror. It does only if its log index is higher, so that lookups never
     /// regress to older values.
     ///
     /// # Errors

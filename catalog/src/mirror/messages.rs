@@ -11,7 +11,7 @@ use bazaar_shop::{Stock, StockChange, StockName};
 /// The inventory as stored on disk.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct InventoryCopy {
-    /// The last log index applied to the copy.
+    /// The last log index applied to the mirror.
     pub applied: u64,
     pub stocks: BTreeMap<StockName, Stock>,
 }
@@ -19,16 +19,16 @@ pub struct InventoryCopy {
 /// The result of [`super::Mirror::check_batch`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum BatchVerdict {
-    /// Store and expose this change. It is empty if the batch does not start at the copy's log index.
+    /// Store and expose this change. It is empty if the batch does not start at the mirror's log index.
     Apply(Change),
-    /// This change is invalid, or does not continue the version in the copy. Ask the leader for the inventory.
+    /// This change is invalid, or does not continue the version in the mirror. Ask the leader for the inventory.
     NeedsInventory(StockChange),
 }
 
-/// A validated change to the copy, ready to be stored and then exposed.
+/// A validated change to the mirror, ready to be stored and then exposed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Change {
-    /// The log index of the copy after the change.
+    /// The log index of the mirror after the change.
     pub through: u64,
     pub update: StockUpdate,
 }

@@ -26,7 +26,7 @@
 //! - The caller sends each frontend its messages in the order the mirror returned them (R7).
 //! - A change is exposed only when every frontend that may have cached one of its stocks has acknowledged the
 //!   invalidation, or when its earlier leases have expired (R8).
-//! - The copy only moves forward (R9), unless the leader finds that it does not match the log (R11).
+//! - The mirror only moves forward (R9), unless the leader finds that it does not match the log (R11).
 //! - An announced stock enters no cache. Once the announcement is confirmed, its lookups wait for the entry (R12).
 //!
 //! # An example
@@ -34,7 +34,7 @@
 //! Frontends A and B have cached a stock with a quantity of 100. A trade lowers it to 97.
 //!
 //! ```text
-//! check_batch      the batch continues the copy, so the caller stores it
+//! check_batch      the batch continues the mirror, so the caller stores it
 //! begin            returns invalidations for A and B, which the caller sends
 //! acknowledge(A)   A has dropped the stock; B does not respond
 //! advance          Waits until the end of B's lease; lookups still return 100
@@ -83,7 +83,7 @@ pub struct Mirror {
     exposed: u64,
     /// The stocks as of `exposed`.
     stocks: BTreeMap<StockName, Stock>,
-    /// The checksum of `stocks`, which the leader uses to verify this copy.
+    /// The checksum of `stocks`, which the leader uses to verify this mirror.
     checksum: StocksChecksum,
     /// The change that is applied but not exposed yet.
     pending: Option<StockUpdate>,
@@ -117,7 +117,7 @@ impl Mirror {
         }
     }
 
-    /// The last log index applied to the copy.
+    /// The last log index applied to the mirror.
     pub fn applied(&self) -> u64 {
         self.applied
     }
@@ -197,7 +197,7 @@ impl Mirror {
     /// and reuse them under their next lease.
     ///
     /// # Panics
-    /// If another change is pending, or the change would move the copy backwards.
+    /// If another change is pending, or the change would move the mirror backwards.
     pub fn begin(&mut self, change: Change) -> Vec<(CacheId, InvalidatedStocks)> {
         assert!(self.pending.is_none(), "a change is exposed before the next one begins");
         assert!(change.through >= self.applied, "the copy never moves back");
@@ -207,8 +207,8 @@ impl Mirror {
         invalidations
     }
 
-    /// Discards the copy, because it does not match the leader's log (lease rule R11). Returns the change that empties
-    /// the copy and all caches; the caller must store it and pass it to [`Self::begin`].
+    /// Discards the mirror, because it does not match the leader's log (lease rule R11). Returns the change that
+    /// empties the mirror and all caches; the caller must store it and pass it to [`Self::begin`].
     ///
     /// The catalog then behaves as if it had started with an empty disk: it is silent until all leases expire. So even
     /// a false alarm cannot make a lookup return an older value.
@@ -252,7 +252,7 @@ impl Mirror {
             return Advance::Exposed(None);
         }
         if now < self.silent_until {
-            // The catalog has just started or discarded its copy. Unknown frontends may still serve from their caches
+            // The catalog has just started or discarded its mirror. Unknown frontends may still serve from their caches
             // under earlier leases, so wait until those expire (lease rule R6).
             return Advance::Waits(self.silent_until);
         }
@@ -435,7 +435,7 @@ impl Mirror {
         serving
     }
 
-    /// Builds the reply that tells the leader how far the copy is applied and exposed. While the catalog waits for
+    /// Builds the reply that tells the leader how far the mirror is applied and exposed. While the catalog waits for
     /// leases from before its start, it reports nothing as exposed (lease rule R6).
     pub fn reply(&self, now: MonotonicTime) -> PublishReply {
         let exposed = if now < self.silent_until { 0 } else { self.exposed };

@@ -1,4 +1,4 @@
-//! Which batches and inventories enter the copy (R9).
+//! Which batches and inventories enter the mirror (R9).
 
 use bazaar_protocol::{
     ApiError,
@@ -73,7 +73,7 @@ fn impossible_numbers_never_enter_the_copy() {
 
 #[test]
 fn the_number_of_stocks_is_limited() {
-    // The copy has two stocks, so the last of these is one too many.
+    // The mirror has two stocks, so the last of these is one too many.
     let new: Vec<_> = (1..STOCKS_MAX).map(|number| change(&format!("S{number:06}"), None, 1)).collect();
     assert_eq!(mirror().check_batch(&batch(10, 11, &new)), Ok(BatchVerdict::NeedsInventory(*new.last().unwrap())));
     let fitting = &new[..new.len() - 1];

@@ -110,21 +110,21 @@ fn find(term: u64, views: &[Result<RaftView, Failure>]) -> Option<Failover> {
 
 /// A step of a failover or a catch-up, as commands print it.
 #[derive(Debug, Clone, Serialize)]
-pub struct Line {
+pub struct TimedStep {
     /// Milliseconds since the fault or rejoin.
     after_ms: u64,
     what: String,
 }
 
 /// Describes `steps`, with times relative to the fault or rejoin at `since`.
-pub fn lines(steps: &[Step], since: UnixMs) -> Vec<Line> {
-    let line = |step: &Step| Line { after_ms: (step.at - since).max(0.0).round() as u64, what: step.to_string() };
+pub fn lines(steps: &[Step], since: UnixMs) -> Vec<TimedStep> {
+    let line = |step: &Step| TimedStep { after_ms: (step.at - since).max(0.0).round() as u64, what: step.to_string() };
     steps.iter().map(line).collect()
 }
 
 /// Formats steps as a table without a trailing newline.
-pub fn text(lines: &[Line]) -> String {
-    let row = |Line { after_ms, what }: &Line| {
+pub fn text(lines: &[TimedStep]) -> String {
+    let row = |TimedStep { after_ms, what }: &TimedStep| {
         format!("{after_ms:>5} ms  {}", wrapped(what, SENTENCE_COLUMNS).replace('\n', "\n          "))
     };
     lines.iter().map(row).collect::<Vec<_>>().join("\n")

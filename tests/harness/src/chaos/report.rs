@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, fmt};
 use super::{Fault, recovery::Recovery};
 
 #[derive(Debug, Default, Clone)]
-struct Line {
+struct Row {
     count: u64,
     slowest: Recovery,
     /// Evidence that the last fault had an effect.
@@ -14,15 +14,15 @@ struct Line {
 
 /// Count and slowest recovery of each fault.
 #[derive(Debug, Default, Clone)]
-pub struct Report(BTreeMap<Fault, Line>);
+pub struct Report(BTreeMap<Fault, Row>);
 
 impl Report {
     pub(super) fn add(&mut self, fault: Fault, evidence: String, slowest: Recovery) {
-        self.merge(Self(BTreeMap::from([(fault, Line { count: 1, slowest, evidence })])));
+        self.merge(Self(BTreeMap::from([(fault, Row { count: 1, slowest, evidence })])));
     }
 
     pub fn merge(&mut self, other: Self) {
-        for (fault, Line { count, slowest, evidence }) in other.0 {
+        for (fault, Row { count, slowest, evidence }) in other.0 {
             let line = self.0.entry(fault).or_default();
             line.count += count;
             line.slowest = line.slowest.max(slowest);
@@ -39,7 +39,7 @@ impl Report {
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{:<17} {:>5} {:>10} {:>10}  last effect", "fault", "count", "leader ms", "trade ms")?;
-        for (fault, Line { count, slowest, evidence }) in &self.0 {
+        for (fault, Row { count, slowest, evidence }) in &self.0 {
             let [leader, trade] = [slowest.leader, slowest.trade].map(|time| time.as_millis());
             writeln!(f, "{fault:<17} {count:>5} {leader:>10} {trade:>10}  {evidence}")?;
         }

@@ -134,7 +134,7 @@ struct Round {
     #[serde(flatten)]
     gap: Gap,
     /// The steps of the election, if there was one.
-    steps: Vec<election::Line>,
+    steps: Vec<election::TimedStep>,
     /// The longest pause while the victim was out of service. It can have another cause, such as a slow disk.
     longest_pause_ms: f64,
     /// When the fault and the victim's recovery started, in seconds since the start of the round.

@@ -124,7 +124,7 @@ struct Changed {
     done: String,
     /// How a new member caught up.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    steps: Vec<election::Line>,
+    steps: Vec<election::TimedStep>,
     #[serde(flatten)]
     members: Members,
 }

@@ -192,7 +192,7 @@ struct ActionReport {
     done: String,
     /// The steps of the election or the catch-up that the command caused.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    steps: Vec<election::Line>,
+    steps: Vec<election::TimedStep>,
     /// Why the cluster accepts no trades now, or why a replica has not caught up.
     #[serde(skip_serializing_if = "Option::is_none")]
     problem: Option<String>,
