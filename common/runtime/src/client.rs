@@ -54,8 +54,8 @@ pub struct UserToken {
 
 /// An HTTP client for calls between processes, and for the CLI.
 ///
-/// The calls that return a [`CallError`] each use a new connection. Requests that the caller builds itself, such as
-/// those of the CLI, reuse connections from a pool that clones share.
+/// The calls that return a [`CallError`] close their connection afterwards. Requests that the caller builds itself,
+/// such as those of the CLI, leave it in a pool that clones share.
 #[derive(Debug, Clone)]
 pub struct Caller {
     has_tls: bool,

@@ -124,7 +124,7 @@ impl Traces {
     /// Sends spans to the collector at `endpoint`, which does not include the path `/v1/traces`. The SDK reads
     /// its sampler and its batch sizes from the standard variables.
     pub(crate) fn start(client: reqwest::ClientBuilder, endpoint: &str, runtime: Handle) -> Result<Self> {
-        // The exporter would not send them, and the address appears in logs and errors.
+        // The exporter ignores credentials in the address, and logs and errors would reveal them.
         ensure!(
             !endpoint.contains('@'),
             "the OpenTelemetry collector address must not contain credentials; put them in OTEL_EXPORTER_OTLP_HEADERS"

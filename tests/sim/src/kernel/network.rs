@@ -1,8 +1,8 @@
 //! TCP between machines. Bytes arrive in order or not at all; a lost packet delays those behind it until it is
 //! retransmitted.
 //!
-//! After a power loss or a reset, one end of a connection is gone without a word. The other end finds out when it next
-//! sends something. That can be a keepalive probe, but only if its process has asked for those.
+//! After a power loss or a reset, one end of a connection disappears without notifying the other. That end finds out
+//! when it next sends a packet, which is a keepalive probe only if its process has enabled those.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
