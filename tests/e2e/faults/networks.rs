@@ -1,13 +1,16 @@
 //! High-latency and low-bandwidth links, with TLS and tokens. `scripts/check/chaos` checks performance on such
 //! networks.
 
-use std::{cell::Cell, time::Duration};
+use std::{cell::Cell, process::Command, time::Duration};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use bazaar_harness::{
     Cluster, Name,
     cluster::REPLICAS,
-    faults::{network::Direction, shaper::LinkFault},
+    faults::{
+        network::{Direction, Host, Network},
+        shaper::LinkFault,
+    },
     wait_until,
 };
 use bazaar_protocol::status::events::EventDetails;
@@ -179,4 +182,23 @@ async fn a_follower_behind_a_narrow_link_catches_up_by_log() -> Result<()> {
 #[cfg_attr(not(feature = "root"), ignore = "needs root")]
 async fn a_follower_behind_a_narrow_link_catches_up_by_snapshot() -> Result<()> {
     catches_up_without_sending_everything_twice(Transfer::Snapshot).await
+}
+
+/// A new address would abort the page loads of the browser tests that run at the same time.
+#[test]
+#[cfg_attr(not(feature = "root"), ignore = "needs root")]
+fn a_virtual_network_adds_no_address_to_this_machine() -> Result<()> {
+    let ip = |arguments: &[&str]| -> Result<serde_json::Value> {
+        let output = Command::new("ip").arg("-json").args(arguments).output()?;
+        Ok(serde_json::from_slice(&output.stdout)?)
+    };
+    let network = Network::create(&[Host(1)])?;
+    let routes = ip(&["route", "get", &network.address(Host(1)).to_string()])?;
+    let link = routes[0]["dev"].as_str().context("there is no route to the host")?;
+    let addresses = &ip(&["address", "show", "dev", link])?[0]["addr_info"];
+    ensure!(*addresses == json!([]), "{link} has addresses: {addresses}");
+    // The kernel may add a link-local IPv6 address only some time after the link is up, so check the setting too.
+    let mode = &ip(&["-details", "link", "show", "dev", link])?[0]["inet6_addr_gen_mode"];
+    ensure!(mode.is_null() || mode == "none", "{link} will get an IPv6 address: its mode is {mode}");
+    Ok(())
 }

@@ -2,7 +2,6 @@
 //! one or both directions. This needs Linux, root, `ip` (iproute2), `nft` (nftables) and `/dev/net/tun`.
 
 use std::{
-    fmt::Write as _,
     fs,
     io::Write as _,
     net::{Ipv4Addr, SocketAddr},
@@ -76,6 +75,7 @@ impl Network {
         let mut network = Self { name, subnet, hosts: hosts.to_vec(), has_own_link: false, shaper: OnceLock::new() };
         network.create_first_link().context("cannot create a network namespace with a link")?;
         network.create_bridge()?;
+        network.connect_observer()?;
         for host in hosts {
             network.add_host(*host)?;
         }
@@ -92,12 +92,28 @@ impl Network {
         Ok(())
     }
 
-    /// Creates the bridge and connects the test to it.
     fn create_bridge(&self) -> Result<()> {
-        let own = self.own_link();
-        ip(&["-n", &self.bridge(), "-batch", "-"], "link add bridge type bridge\nlink set bridge up\n")?;
+        ip(&["-n", &self.bridge(), "-batch", "-"], "link add bridge type bridge\nlink set bridge up\n")
+    }
+
+    /// Connects the test to the bridge.
+    ///
+    /// The test's link is in the machine's own namespace, so it must not have an address: whenever an address of the
+    /// machine appears or disappears, Chromium aborts requests with `ERR_NETWORK_CHANGED`, including those of the browser
+    /// tests that run in parallel. A local route lets the test send, receive and listen without one.
+    fn connect_observer(&self) -> Result<()> {
+        let link = self.own_link();
+        let address = self.address(OBSERVER);
+        let [a, b, c] = self.subnet;
         self.attach(OBSERVER)?;
-        ip(&["-batch", "-"], &self.settings(OBSERVER, &own)?)
+        // No link-local IPv6 address either. This fails if the kernel has no IPv6, and is then unnecessary.
+        let _ = ip(&["link", "set", &link, "addrgenmode", "none"], "");
+        let settings = format!(
+            "link set {link} up\n\
+             route add local {address} dev {link}\n\
+             route add {a}.{b}.{c}.0/24 dev {link} src {address}\n"
+        );
+        ip(&["-batch", "-"], &(settings + &self.neighbours(OBSERVER, &link)))
     }
 
     fn add_host(&self, host: Host) -> Result<()> {
@@ -105,7 +121,8 @@ impl Network {
         ip(&["netns", "add", &namespace], "")?;
         self.create_link(host, "eth0", Some(&namespace))?;
         self.attach(host)?;
-        ip(&["-n", &namespace, "-batch", "-"], &format!("link set lo up\n{}", self.settings(host, "eth0")?))
+        let settings = format!("link set lo up\naddr add {}/24 dev eth0\nlink set eth0 up\n", self.address(host));
+        ip(&["-n", &namespace, "-batch", "-"], &(settings + &self.neighbours(host, "eth0")))
     }
 
     /// Creates a pair of connected interfaces (veth): `link` in the host's namespace, the other end in the bridge's.
@@ -123,13 +140,10 @@ impl Network {
         ip(&["-n", &self.bridge(), "link", "set", &bridge_port(host), "master", "bridge", "up"], "")
     }
 
-    /// Commands that set a host's address, and the hardware addresses of all others: ARP is not used.
-    fn settings(&self, host: Host, link: &str) -> Result<String> {
-        let mut lines = format!("addr add {}/24 dev {link}\nlink set {link} up\n", self.address(host));
-        for other in self.hosts.iter().copied().chain([OBSERVER]).filter(|other| *other != host) {
-            writeln!(lines, "{}", self.neighbour(link, other, other.0))?;
-        }
-        Ok(lines)
+    /// Commands that tell a host the hardware addresses of all others: ARP is not used.
+    fn neighbours(&self, host: Host, link: &str) -> String {
+        let others = self.hosts.iter().copied().chain([OBSERVER]).filter(|other| *other != host);
+        others.map(|other| self.neighbour(link, other, other.0) + "\n").collect()
     }
 
     fn neighbour(&self, link: &str, host: Host, hardware_address: u8) -> String {
