@@ -151,3 +151,23 @@ async fn traces_are_sent_before_the_process_exits_unless_the_caller_has_not_samp
     ensure!(!spans.iter().any(|(_, span)| is_declined(span)), "a request with an unsampled parent was traced");
     Ok(())
 }
+
+#[tokio::test]
+async fn a_failing_collector_is_logged_once_and_stops_no_trade() -> Result<()> {
+    const WARNING: &str = "cannot send traces to the collector";
+    const FAILURES: &str = "bazaar_trace_export_failures_total";
+    let (endpoint, _) = collector().await?;
+    // The collector responds to this path with 404.
+    let endpoint = format!("OTEL_EXPORTER_OTLP_ENDPOINT={endpoint}/wrong");
+    let frontend = Name::Frontend(1);
+    let mut cluster = Cluster::prepare("")?;
+    cluster.launch_all_with_env(&[&endpoint, "OTEL_BSP_SCHEDULE_DELAY=50"]).await?;
+    for id in ["first", "second", "third"] {
+        let before = cluster.metric(frontend, FAILURES).await?;
+        trade(&cluster, id, None).await?;
+        cluster.wait_metric_above(frontend, FAILURES, before).await?;
+    }
+    let log = cluster.wait_logged(frontend, WARNING).await?;
+    ensure!(log.matches(WARNING).count() == 1, "the warning is repeated:\n{log}");
+    Ok(())
+}
