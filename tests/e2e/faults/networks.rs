@@ -190,6 +190,7 @@ async fn a_follower_behind_a_narrow_link_catches_up_by_snapshot() -> Result<()> 
 fn a_virtual_network_adds_no_address_to_this_machine() -> Result<()> {
     let ip = |arguments: &[&str]| -> Result<serde_json::Value> {
         let output = Command::new("ip").arg("-json").args(arguments).output()?;
+        ensure!(output.status.success(), "ip {arguments:?} failed: {}", String::from_utf8_lossy(&output.stderr));
         Ok(serde_json::from_slice(&output.stdout)?)
     };
     let network = Network::create(&[Host(1)])?;

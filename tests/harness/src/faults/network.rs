@@ -99,8 +99,8 @@ impl Network {
     /// Connects the test to the bridge.
     ///
     /// The test's link is in the machine's own namespace, so it must not have an address: whenever an address of the
-    /// machine appears or disappears, Chromium aborts requests with `ERR_NETWORK_CHANGED`, including those of the browser
-    /// tests that run in parallel. A local route lets the test send, receive and listen without one.
+    /// machine appears or disappears, Chromium aborts requests with `ERR_NETWORK_CHANGED`, including those of the
+    /// browser tests that run in parallel. A local route lets the test send, receive and listen without one.
     fn connect_observer(&self) -> Result<()> {
         let link = self.own_link();
         let address = self.address(OBSERVER);
