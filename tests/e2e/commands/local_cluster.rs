@@ -17,6 +17,7 @@ use anyhow::{Context, Result, ensure};
 use bazaar_harness::{
     Cluster, Name,
     command::{Running, run},
+    ports::Ports,
     process::binary,
     wait::{POLL_INTERVAL, WAIT_MAX},
     wait_until,
@@ -213,7 +214,8 @@ async fn two_replacements_at_once_leave_a_majority() -> Result<()> {
 #[test]
 fn clusters_are_found_through_symlinks_and_old_pid_files() -> Result<()> {
     let cluster = Local::prepare()?;
-    let address = format!("127.0.0.1:{}", TcpListener::bind("127.0.0.1:0")?.local_addr()?.port());
+    let ports = Ports::take()?;
+    let address = format!("127.0.0.1:{}", ports.get(0));
     let mut start = cluster.command(&["start"]);
     let done = run({
         start.env("BAZAAR_FRONTEND_PUBLIC", &address);
