@@ -67,6 +67,28 @@ async fn nobody_pays_more_than_the_page_showed() -> Result<()> {
     fixture.check_console().await
 }
 
+/// Otherwise a click that is meant for one stock could buy another.
+#[tokio::test]
+#[cfg_attr(not(feature = "browser"), ignore = "needs a browser")]
+async fn the_notice_of_a_lost_connection_moves_no_button() -> Result<()> {
+    const PLACE: &str = "document.querySelector('[data-action=buy]').getBoundingClientRect().y";
+    let mut fixture = Fixture::start("").await?;
+    let page = &fixture.browser;
+    page.wait_for_text("#stocks", "S9").await?;
+    fixture.cluster.kill(Name::Frontend(1));
+    page.wait_for("the notice is visible", "document.querySelector('#disconnected').checkVisibility()").await?;
+    for width in [NARROW, WIDE] {
+        page.set_appearance(width, "light").await?;
+        // In one script, so that nothing else changes between the two measurements.
+        let places = format!(
+            "[true, false].map((hidden) => (document.querySelector('#disconnected').hidden = hidden, {PLACE}))"
+        );
+        let places = page.eval(&places).await?;
+        ensure!(places[0] == places[1], "at a width of {width}, the notice moves a button: {places}");
+    }
+    Ok(())
+}
+
 #[tokio::test]
 #[cfg_attr(not(feature = "browser"), ignore = "needs a browser")]
 async fn an_account_finds_holds_confirms_and_returns_a_ticket() -> Result<()> {
@@ -89,7 +111,6 @@ async fn an_account_finds_holds_confirms_and_returns_a_ticket() -> Result<()> {
     page.eval("[Date, performance].forEach((clock) => { const real = clock.now.bind(clock); clock.now = () => real() + 864e5 })").await?;
     page.replace_text("#quantity", "2").await?;
     for (action, result) in [("cancel", "has no positions"), ("confirm", "WW 2 0")] {
-        // Each list refreshes independently, which can move the button. A click could miss it, but a key press cannot.
         page.wait_for_text("#stocks", "5.00 9").await?;
         page.send_keys("[data-action=add]", "\u{e007}").await?;
         page.click("[data-action=hold]").await?;
