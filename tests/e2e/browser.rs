@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use bazaar_harness::{
     ports::Ports,
     process::{Process, program, send_signal},
@@ -17,6 +17,7 @@ use hyper_util::client::legacy::connect::HttpConnector;
 use serde_json::{Map, Value, json};
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
+const CLICK_ATTEMPTS: usize = 5;
 /// The height of a small laptop's screen.
 const WINDOW_HEIGHT: u64 = 768;
 const SCREENSHOT_HEIGHT_MAX: u64 = 4_000;
@@ -95,8 +96,31 @@ impl Browser {
         Ok(self.wait_visible(css).await?.send_keys(keys).await?)
     }
 
+    /// Clicks an element exactly once, even if the page is changing.
+    ///
+    /// WebDriver measures the element's position first and clicks there later. If an update has moved the element in
+    /// between, the click hits something else without an error. So a listener discards such a click, and it is repeated.
     pub(crate) async fn click(&self, css: &str) -> Result<()> {
-        Ok(self.wait_visible(css).await?.click().await?)
+        const GUARD: &str = "const [css] = arguments;
+            window.pendingClick?.abort();
+            window.pendingClick = new AbortController();
+            addEventListener('click', (event) => {
+                if (event.target.closest(css)) return pendingClick.abort();
+                event.preventDefault();
+                event.stopImmediatePropagation();
+            }, { capture: true, signal: pendingClick.signal });";
+        let mut result = Ok(());
+        for _ in 0..CLICK_ATTEMPTS {
+            let element = self.wait_visible(css).await?;
+            self.page.execute(GUARD, vec![css.into()]).await?;
+            result = element.click().await;
+            // A click that has hit can load another page. That one has no listener, or cannot run scripts yet.
+            if !self.eval("window.pendingClick?.signal.aborted === false").await.is_ok_and(|missed| missed == true) {
+                return Ok(result?);
+            }
+        }
+        result?;
+        bail!("{CLICK_ATTEMPTS} clicks have missed {css}")
     }
 
     /// Sets the window width and the colour scheme (`light` or `dark`).
@@ -187,4 +211,18 @@ fn capabilities(browser: &Path, profile: &Path) -> Map<String, Value> {
     // The browser does not trust the test cluster's CA.
     wanted.insert("acceptInsecureCerts".into(), true.into());
     wanted
+}
+
+#[tokio::test]
+#[cfg_attr(not(feature = "browser"), ignore = "needs a browser")]
+async fn a_click_follows_a_button_that_moves_away() -> Result<()> {
+    let directory = tempfile::TempDir::new()?;
+    let page = Browser::open(directory.path()).await?;
+    // As the pointer arrives, the other button takes the place of the wanted one.
+    page.go("data:text/html,<body onclick='document.title += event.target.id'>\
+        <button id=other hidden>buy</button><button id=wanted onmousemove='other.hidden = false'>buy</button>")
+        .await?;
+    page.click("#wanted").await?;
+    assert_eq!(page.eval("document.title").await?, "wanted");
+    Ok(())
 }
