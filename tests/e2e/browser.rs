@@ -114,7 +114,7 @@ impl Browser {
             let element = self.wait_visible(css).await?;
             self.page.execute(GUARD, vec![css.into()]).await?;
             result = element.click().await;
-            // A click that has hit can load another page. That one has no listener, or cannot run scripts yet.
+            // A successful click may load another page, which has no listener or cannot run scripts yet.
             if !self.eval("window.pendingClick?.signal.aborted === false").await.is_ok_and(|missed| missed == true) {
                 return Ok(result?);
             }

@@ -67,7 +67,7 @@ async fn nobody_pays_more_than_the_page_showed() -> Result<()> {
     fixture.check_console().await
 }
 
-/// Otherwise a click that is meant for one stock could buy another.
+/// If the rows moved, a click that is meant for one stock could buy another.
 #[tokio::test]
 #[cfg_attr(not(feature = "browser"), ignore = "needs a browser")]
 async fn the_notice_of_a_lost_connection_moves_no_button() -> Result<()> {

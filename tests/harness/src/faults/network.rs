@@ -79,6 +79,8 @@ impl Network {
         for host in hosts {
             network.add_host(*host)?;
         }
+        // ARP is not used. This tells every host the hardware addresses of the others.
+        network.heal()?;
         Ok(network)
     }
 
@@ -106,14 +108,14 @@ impl Network {
         let address = self.address(OBSERVER);
         let [a, b, c] = self.subnet;
         self.attach(OBSERVER)?;
-        // No link-local IPv6 address either. This fails if the kernel has no IPv6, and is then unnecessary.
+        // Prevent a link-local IPv6 address. This fails if the kernel has no IPv6, and is then unnecessary.
         let _ = ip(&["link", "set", &link, "addrgenmode", "none"], "");
         let settings = format!(
             "link set {link} up\n\
              route add local {address} dev {link}\n\
              route add {a}.{b}.{c}.0/24 dev {link} src {address}\n"
         );
-        ip(&["-batch", "-"], &(settings + &self.neighbours(OBSERVER, &link)))
+        ip(&["-batch", "-"], &settings)
     }
 
     fn add_host(&self, host: Host) -> Result<()> {
@@ -122,7 +124,7 @@ impl Network {
         self.create_link(host, "eth0", Some(&namespace))?;
         self.attach(host)?;
         let settings = format!("link set lo up\naddr add {}/24 dev eth0\nlink set eth0 up\n", self.address(host));
-        ip(&["-n", &namespace, "-batch", "-"], &(settings + &self.neighbours(host, "eth0")))
+        ip(&["-n", &namespace, "-batch", "-"], &settings)
     }
 
     /// Creates a pair of connected interfaces (veth): `link` in the host's namespace, the other end in the bridge's.
@@ -138,12 +140,6 @@ impl Network {
 
     fn attach(&self, host: Host) -> Result<()> {
         ip(&["-n", &self.bridge(), "link", "set", &bridge_port(host), "master", "bridge", "up"], "")
-    }
-
-    /// Commands that tell a host the hardware addresses of all others: ARP is not used.
-    fn neighbours(&self, host: Host, link: &str) -> String {
-        let others = self.hosts.iter().copied().chain([OBSERVER]).filter(|other| *other != host);
-        others.map(|other| self.neighbour(link, other, other.0) + "\n").collect()
     }
 
     fn neighbour(&self, link: &str, host: Host, hardware_address: u8) -> String {
