@@ -24,9 +24,9 @@ use crate::startup::{DATA_FORMAT, DATA_KIND, Options};
 struct Args {
     #[command(flatten)]
     common: CommonArgs,
-    /// Data directory.
-    #[arg(long, env = "BAZAAR_CATALOG_DATA", default_value = "data/catalog", value_name = "DIR")]
-    data: PathBuf,
+    /// Data directory [default: data/catalog beside the configuration file, or beside its 'config' directory].
+    #[arg(long, env = "BAZAAR_CATALOG_DATA", value_name = "DIR")]
+    data: Option<PathBuf>,
     /// Listen address, instead of catalog.service in the configuration.
     #[arg(long, env = "BAZAAR_CATALOG_SERVICE", value_name = "ADDRESS")]
     service: Option<Address>,
@@ -51,10 +51,11 @@ async fn start(args: Args, shutdown: CancellationToken) -> Result<()> {
         listing.name.check_listable().with_context(|| file.display().to_string())?;
     }
     let service = args.service.unwrap_or_else(|| config.catalog.service.clone());
+    let data = args.data.unwrap_or_else(|| args.common.default_data("catalog"));
     if args.common.check {
-        DataDir::check(&args.data, DATA_KIND, DATA_FORMAT)?;
+        DataDir::check(&data, DATA_KIND, DATA_FORMAT)?;
         return check(Identity::Catalog, &config, &[("service", service)]);
     }
     let listener = bind(&service, "the catalog", &config).await?;
-    crate::run(listener, Arc::new(config), Options { data: args.data, stocks }, shutdown).await
+    crate::run(listener, Arc::new(config), Options { data, stocks }, shutdown).await
 }

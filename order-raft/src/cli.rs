@@ -38,7 +38,7 @@ struct Args {
     /// This replica's number in the configuration.
     #[arg(long, env = "BAZAAR_ORDER_ID", value_name = "N")]
     id: u64,
-    /// Data directory [default: data/replica-N].
+    /// Data directory [default: data/replica-N beside the configuration file, or beside its 'config' directory].
     #[arg(long, env = "BAZAAR_ORDER_DATA", value_name = "DIR")]
     data: Option<PathBuf>,
     /// Listen address for trades and reads. Set it if it differs from the configured address, which other processes
@@ -107,7 +107,7 @@ pub fn main() -> ExitCode {
         let service = args.service.unwrap_or(own.service);
         let peers = args.peers.unwrap_or(own.peers);
         let admin = args.admin.unwrap_or(own.admin);
-        let data = args.data.unwrap_or_else(|| PathBuf::from(format!("data/replica-{id}")));
+        let data = args.data.unwrap_or_else(|| args.common.default_data(&format!("replica-{id}")));
         if args.common.check {
             if !has_lost_marker(&data) {
                 DataDir::check(&data, DATA_KIND, DATA_FORMAT)?;

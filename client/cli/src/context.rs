@@ -10,7 +10,10 @@ use bazaar_protocol::{
     Address,
     config::{ClusterConfig, FrontendConfig},
 };
-use bazaar_runtime::process::start::read_cluster_config;
+use bazaar_runtime::process::{
+    location::{implied_config, is_installed, nearest_config, resolved},
+    start::read_cluster_config,
+};
 use clap::Args;
 use futures::future::join_all;
 
@@ -21,7 +24,6 @@ use crate::{
         frontend::Frontend,
         operator::{OPERATOR_FILE, OperatorConfig},
     },
-    location::{implied_config, is_installed, nearest_config, resolved},
     output::{
         Printer,
         exit::{CliError, Exit},

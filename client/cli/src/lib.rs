@@ -8,7 +8,6 @@
 //! Each of these modules uses only the ones above it:
 //!
 //! - [`system`]: everything that differs between Linux and macOS.
-//! - [`location`]: which cluster a command targets.
 //! - [`output`]: tables, JSON, charts, errors and exit codes.
 //! - [`api`]: typed requests to the processes of a cluster, through the client library in `client/rust`.
 //! - [`load`]: trading clients that verify what they read, with their statistics and tables.
@@ -31,7 +30,7 @@
 //! The user types `bazaar buy GameStart 3`.
 //!
 //! 1. [`cli::main`] parses the arguments.
-//! 2. [`location`] finds `config/cluster.toml`, and [`context::Context`] takes the frontend's address from it.
+//! 2. [`context::Context`] finds `config/cluster.toml`, and takes the frontend's address from it.
 //! 3. [`commands::trading::trade::run`] generates an idempotency key, and sends the trade through
 //!    [`api::frontend::Frontend`].
 //! 4. [`output`] prints the order. If the trade failed, it prints the reason and chooses the exit code.
@@ -44,7 +43,6 @@ pub mod commands;
 pub mod context;
 pub mod load;
 pub mod local_cluster;
-pub mod location;
 pub mod output;
 pub mod system;
 

@@ -7,11 +7,12 @@ use std::{
 
 use bazaar_protocol::{
     Address, MonotonicTime, ReplicaId,
-    api::{Data, Health, MemberView, Role, leases::FrontendStatus},
+    api::{Data, Health, MemberView, leases::FrontendStatus},
     config::ClusterConfig,
     status::{
+        events::RaftEvent,
         frontends,
-        health::{Absence, CatalogProblem, FrontendReport, ReplicaReport, assess_for_public, healths},
+        health::{Absence, CatalogProblem, FrontendReport, Overview, ReplicaReport, assess_for_public},
         raft_view::RaftView,
     },
 };
@@ -23,7 +24,7 @@ use tokio::time::timeout;
 use super::{
     control::{Control, ProcessState},
     history,
-    model::{ObservedOutage, ReplicaState, View, newest_leader},
+    model::{ObservedOutage, ReplicaState, View},
     traffic::{Counters, Meter},
 };
 use crate::{
@@ -61,8 +62,8 @@ pub(crate) struct Collector {
     clock: Clock,
     caller: Caller,
     addresses: BTreeMap<ReplicaId, ReplicaAddresses>,
-    /// The last Raft state that each replica has reported. The dashboard shows it while the replica is unreachable.
-    last_known: BTreeMap<ReplicaId, RaftView>,
+    /// The replicas at the last update. The dashboard keeps showing the log and the events of one that is unreachable.
+    last_known: BTreeMap<ReplicaId, ReplicaState>,
     meter: Meter,
 }
 
@@ -108,33 +109,32 @@ impl Collector {
     pub(crate) async fn collect(&mut self, control: Option<&Control>) -> View {
         let is_paused = |process: &str| control.is_some_and(|control| control.state(process) == ProcessState::Paused);
         let healths = join_all(self.addresses.iter().map(async |(id, address)| {
-            if is_paused(&format!("replica-{id}")) {
-                return (*id, Err(Absence::Paused));
-            }
-            self.health(*id, address).await
+            let is_paused = is_paused(&format!("replica-{id}"));
+            let health = if is_paused { Err(Absence::Paused) } else { self.health(*id, address).await };
+            ReplicaReport { id: *id, health, leads_for: None }
         }));
         let at_catalog = self.get::<Vec<FrontendStatus>>(&self.frontends_url, HEALTH_TIMEOUT);
         let (healths, catalog, knows_leader, at_catalog) =
             join4(healths, self.catalog(), self.knows_leader(), at_catalog).await;
+        let overview = Overview::new(healths);
+        let leader = overview.ready_leader().map(|leader| leader.id);
         // Under load, a log grows between two responses. The leader is asked last, so that no follower seems to be ahead.
         let (leaders, followers): (Vec<_>, Vec<_>) =
-            healths.into_iter().partition(|(_, health)| health.as_ref().is_ok_and(|it| it.role == Role::Leader));
+            overview.reports().iter().partition(|report| Some(report.id) == leader);
         let mut replicas = Vec::new();
         for group in [followers, leaders] {
-            replicas.extend(join_all(group.into_iter().map(|health| self.fetch_details(health))).await);
+            replicas.extend(join_all(group.into_iter().map(|report| self.fetch_details(report))).await);
         }
         replicas.sort_by_key(|replica| replica.id);
-        forget_lost_logs(&mut replicas);
-        self.remember(&replicas);
+        forget_lost_logs(&mut replicas, &overview);
+        let of_leader = replicas.iter().find(|replica| Some(replica.id) == leader).and_then(|it| it.raft.as_ref());
+        let members = of_leader.map(|raft| raft.membership.members.clone()).unwrap_or_default();
+        self.remember(&replicas, &members);
         let at_unix_ms = unix_ms();
         let failovers = history::failovers(&replicas, &self.outages());
         let catch_ups = history::catch_ups(&replicas, &failovers);
-        let events = history::other_events(&replicas, &failovers, &catch_ups);
-        let reports: Vec<ReplicaReport> = replicas.iter().map(|replica| replica.report(at_unix_ms)).collect();
-        // Screen readers announce every change of the status, so they get one without the running time of the term.
-        let steady: Vec<ReplicaReport> =
-            reports.iter().map(|replica| ReplicaReport { leads_for: None, ..replica.clone() }).collect();
-        let mut frontends = frontends::find(&reports, at_catalog.as_deref().ok());
+        let timed = Overview::new(replicas.iter().map(|replica| replica.report(at_unix_ms)).collect());
+        let mut frontends = frontends::find(&overview, at_catalog.as_deref().ok());
         // Add this frontend's own report if it has a problem, or if no known frontend takes trades. It knows its own
         // state sooner than the replicas do.
         if !knows_leader || !frontends.iter().any(|known| known.accepts_trades) {
@@ -145,12 +145,16 @@ impl Collector {
             (Some(_), Err(error)) => Some(CatalogProblem::Absent(absence(error))),
             (reason, _) => reason.map(CatalogProblem::NotReady),
         };
-        let assessed = |reports: &[ReplicaReport]| assess_for_public(reports, catalog_problem.as_ref(), &frontends);
-        apply_membership(&mut replicas);
+        let assessed = |overview: &Overview| assess_for_public(overview, catalog_problem.as_ref(), &frontends);
+        replicas.retain_mut(|replica| {
+            replica.is_member = overview.voters().contains(&replica.id) || members.iter().any(|it| it.id == replica.id);
+            replica.is_member || replica.is_reachable()
+        });
         View {
             at_unix_ms,
-            condition: assessed(&reports),
-            steady: assessed(&steady),
+            condition: assessed(&timed),
+            steady: assessed(&overview),
+            leader,
             route: self.gateway.route(),
             traffic: self.meter.read(at_unix_ms, Counters::parse(&metrics_handle().render())),
             replicas,
@@ -158,18 +162,16 @@ impl Collector {
             knows_leader,
             failovers,
             catch_ups,
-            warnings: warnings(&reports, control.is_some()),
-            events,
+            warnings: warnings(&overview, control.is_some()),
         }
     }
 
-    /// Asks one replica for its health. Returns its id, and its response or the reason for the failure.
-    async fn health(&self, id: ReplicaId, address: &ReplicaAddresses) -> (ReplicaId, Result<Health, Absence>) {
-        let health = match self.get::<Health>(&self.caller.url(&address.service, "/health"), HEALTH_TIMEOUT).await {
+    /// Asks one replica for its health.
+    async fn health(&self, id: ReplicaId, address: &ReplicaAddresses) -> Result<Health, Absence> {
+        match self.get::<Health>(&self.caller.url(&address.service, "/health"), HEALTH_TIMEOUT).await {
             Ok(health) if health.id != id => Err(Absence::Down("this is the address of another replica".to_owned())),
             result => result.map_err(|error| absence(&error)),
-        };
-        (id, health)
+        }
     }
 
     /// Returns why the catalog is not ready, or `None` if it is.
@@ -185,21 +187,21 @@ impl Collector {
         matches!(timeout(self.with_travel(HEALTH_TIMEOUT), self.gateway.leader()).await, Ok(Ok(_)))
     }
 
-    /// Adds the Raft state of a replica to its health. An unreachable replica keeps its last known Raft state.
-    async fn fetch_details(&self, (id, health): (ReplicaId, Result<Health, Absence>)) -> ReplicaState {
-        let mut replica =
-            ReplicaState { id, health, raft: self.last_known.get(&id).cloned(), is_current: false, is_member: true };
-        if !replica.is_reachable() {
-            return replica;
+    /// Adds the Raft state and the events of a replica to its health. An unreachable replica keeps the last known ones.
+    async fn fetch_details(&self, report: &ReplicaReport) -> ReplicaState {
+        let ReplicaReport { id, health, .. } = report.clone();
+        if health.is_ok() {
+            let url = |path| self.caller.url(&self.addresses[&id].admin, path);
+            if let Ok(mut events) = self.get::<Vec<RaftEvent>>(&url("/admin/events"), DETAILS_TIMEOUT).await
+                && let Ok(raft) = self.get::<RaftView>(&url("/admin/raft"), DETAILS_TIMEOUT).await
+            {
+                events.drain(..events.len().saturating_sub(EVENTS_KEPT_MAX));
+                return ReplicaState { id, health, raft: Some(raft), events, is_current: true, is_member: true };
+            }
         }
-        let url = self.caller.url(&self.addresses[&id].admin, "/admin/raft");
-        if let Ok(mut raft) = self.get::<RaftView>(&url, DETAILS_TIMEOUT).await {
-            // Keep only the newest events.
-            raft.events.drain(..raft.events.len().saturating_sub(EVENTS_KEPT_MAX));
-            replica.raft = Some(raft);
-            replica.is_current = true;
-        }
-        replica
+        let (raft, events) =
+            self.last_known.get(&id).map(|it| (it.raft.clone(), it.events.clone())).unwrap_or_default();
+        ReplicaState { id, health, raft, events, is_current: false, is_member: true }
     }
 
     /// Extends a timeout by the round-trip time to the farthest replica.
@@ -217,19 +219,16 @@ impl Collector {
     }
 
     /// Stores the state of the replicas, and the addresses of members that are missing from the configuration.
-    fn remember(&mut self, replicas: &[ReplicaState]) {
-        self.last_known.clear();
+    fn remember(&mut self, replicas: &[ReplicaState], of_leader: &[MemberView]) {
         for replica in replicas {
             let members = replica.raft.as_ref().map_or(&[][..], |raft| &raft.membership.members);
             for member in members {
                 self.addresses.entry(member.id).or_insert_with(|| ReplicaAddresses::of(member));
             }
-            self.last_known.extend(replica.raft.clone().map(|raft| (replica.id, raft)));
+            self.last_known.insert(replica.id, replica.clone());
         }
         // Other replicas' data can be stale, so only the leader can change a known address.
-        let known = newest_leader(replicas).and_then(|leader| leader.raft.as_ref());
-        let members = known.map_or(&[][..], |raft| &raft.membership.members);
-        self.addresses.extend(members.iter().map(|member| (member.id, ReplicaAddresses::of(member))));
+        self.addresses.extend(of_leader.iter().map(|member| (member.id, ReplicaAddresses::of(member))));
     }
 
     /// The gateway's outages, in wall clock time.
@@ -262,32 +261,21 @@ fn observed(outage: &Outage, wall: impl Fn(MonotonicTime) -> f64) -> ObservedOut
 }
 
 /// Drops the last known Raft state of a replica that has lost its data since, or whose cluster was replaced by another.
-fn forget_lost_logs(replicas: &mut [ReplicaState]) {
-    let cluster = newest_leader(replicas).and_then(ReplicaState::current).map(|raft| raft.cluster_id.clone());
+fn forget_lost_logs(replicas: &mut [ReplicaState], overview: &Overview) {
+    let cluster = overview.ready_leader().and(overview.cluster_id());
     for replica in replicas.iter_mut().filter(|replica| !replica.is_current) {
         let is_lost = replica.is_empty() || replica.health.as_ref().is_ok_and(Health::is_corrupt);
-        replica.raft.take_if(|raft| is_lost || cluster.as_ref().is_some_and(|id| *id != raft.cluster_id));
+        if replica.raft.take_if(|raft| is_lost || cluster.is_some_and(|id| *id != raft.cluster_id)).is_some() {
+            replica.events.clear();
+        }
     }
-}
-
-/// Marks the replicas that are not members, and drops those that have stopped too. A removed replica does not always
-/// learn of its removal, so the leader decides, or else the replica with the highest commit index.
-fn apply_membership(replicas: &mut Vec<ReplicaState>) {
-    let views = replicas.iter().filter_map(|replica| replica.raft.as_ref());
-    let newest = views.max_by_key(|raft| raft.log.committed.map(|entry| entry.index));
-    let Some(raft) = newest_leader(replicas).and_then(ReplicaState::current).or(newest) else { return };
-    let members: Vec<ReplicaId> = raft.membership.members.iter().map(|member| member.id).collect();
-    replicas.retain_mut(|replica| {
-        replica.is_member = members.is_empty() || members.contains(&replica.id);
-        replica.is_member || replica.is_reachable()
-    });
 }
 
 /// Returns one line for each distinct warning of `bazaar status`. A warning can name files, hosts and tokens, and the
 /// page may be public. So unless the cluster `is_local`, the line names only the processes.
-fn warnings(reports: &[ReplicaReport], is_local: bool) -> BTreeSet<String> {
+fn warnings(overview: &Overview, is_local: bool) -> BTreeSet<String> {
     let mut processes: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
-    for (process, texts) in healths(reports).flat_map(|health| &health.warnings) {
+    for (process, texts) in overview.healths().flat_map(|health| &health.warnings) {
         // The name of a frontend includes its address.
         let name = if process.starts_with("frontend") { "a frontend" } else { process };
         for text in texts {
@@ -313,22 +301,8 @@ mod tests {
         let mut report = replica(1).report(0.0);
         let heard = ["catalog", "frontend 10.0.0.1:80"].map(|name| (name.into(), vec!["/srv is full".into()]));
         report.health.as_mut().unwrap().warnings = heard.into();
-        let shown = |is_local| Vec::from_iter(warnings(&[report.clone(), report.clone()], is_local));
+        let shown = |is_local| Vec::from_iter(warnings(&Overview::new(vec![report.clone(); 2]), is_local));
         assert_eq!(shown(true), ["Warning from a frontend, catalog: /srv is full"]);
         assert_eq!(shown(false), ["Warning from a frontend, catalog: run 'bazaar status' to read it"]);
-    }
-
-    #[test]
-    fn of_two_leaders_the_one_with_the_higher_term_counts() {
-        let leading = |id, term| {
-            let mut replica = replica(id);
-            let health = replica.health.as_mut().unwrap();
-            health.role = Role::Leader;
-            health.ready = true;
-            health.term = term;
-            replica
-        };
-        let replicas = [leading(1, 7), leading(2, 8)];
-        assert_eq!(newest_leader(&replicas).map(|leader| leader.id), Some(2));
     }
 }

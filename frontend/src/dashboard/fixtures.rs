@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use bazaar_protocol::{
     LogPosition, ReplicaId,
-    api::{DigestView, Health, Role},
+    api::{Health, Role},
     status::{
         events::{CheckResult, EventDetails, HealthCheck, RaftEvent},
         health::{Absence, ClusterHealth, ClusterState},
-        raft_view::{DiskView, LogView, MembershipView, RaftView, VoteView},
+        raft_view::{DiskView, LogView, MembershipView, RaftView, StateDigest, VoteView},
     },
 };
 
@@ -36,7 +36,7 @@ pub(crate) fn replica(id: ReplicaId) -> ReplicaState {
         cluster_id: "bazaar-1".into(),
         role: health.role,
         term: 7,
-        vote: VoteView { term: 7, candidate: 3, committed: true },
+        vote: VoteView { candidate: 3, committed: true },
         leader: Some(3),
         problem: None,
         log: LogView {
@@ -55,10 +55,10 @@ pub(crate) fn replica(id: ReplicaId) -> ReplicaState {
         released: None,
         catalog_exposed: None,
         disk: DiskView { log_bytes: 4_096, state_bytes: 2_048, state_bytes_per_order: Some(53) },
-        digest: DigestView { number: 38, digest: "d1g3st".into(), orders: 38 },
+        digest: StateDigest { number: 38, digest: "d1g3st".into() },
         events: Vec::new(),
     };
-    ReplicaState { id, health: Ok(health), raft: Some(raft), is_current: true, is_member: true }
+    ReplicaState { id, health: Ok(health), raft: Some(raft), events: Vec::new(), is_current: true, is_member: true }
 }
 
 /// A healthy cluster of three.
@@ -67,9 +67,8 @@ pub(crate) fn view() -> View {
         state: ClusterState::Healthy,
         summary: summary.into(),
         findings: Vec::new(),
-        better_leader: None,
+        next_steps: Vec::new(),
         blocker: None,
-        leader_last: Some(40),
     };
     View {
         at_unix_ms: 1_000_000.0,
@@ -82,7 +81,7 @@ pub(crate) fn view() -> View {
         failovers: Vec::new(),
         catch_ups: Vec::new(),
         warnings: BTreeSet::new(),
-        events: vec![(3, RaftEvent::new(8_000, 7, EventDetails::Elected))],
+        leader: Some(3),
         traffic: Traffic::default(),
     }
 }
@@ -106,7 +105,7 @@ pub(crate) fn after_a_crash() -> Vec<ReplicaState> {
     let mut replicas = [1, 2, 3].map(replica).to_vec();
     for (replica, events) in replicas.iter_mut().zip([voter, winner]) {
         let events = events.into_iter().map(|(unix_ms, term, details)| RaftEvent::new(unix_ms, term, details));
-        replica.raft.as_mut().unwrap().events = events.collect();
+        replica.events = events.collect();
     }
     stop(&mut replicas[2], Absence::Down("refused".into()));
     replicas

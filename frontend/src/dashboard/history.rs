@@ -1,72 +1,18 @@
 //! Combines the events of the replicas with what this frontend has observed of their failovers.
 
-use bazaar_protocol::{
-    ReplicaId,
-    status::{
-        events::{EventDetails, RaftEvent},
-        failover::{Action, CatchUp, Failover, History, Step, UnixMs},
-    },
-};
+use bazaar_protocol::status::failover::{Action, CatchUp, Failover, History, Step, UnixMs};
 
 use super::model::{ObservedFailover, ObservedOutage, ReplicaState};
 
 /// Number of failovers shown, and likewise of catch-ups.
 const STORIES_MAX: usize = 3;
-/// Number of events shown.
-const EVENTS_MAX: usize = 30;
 /// How long after an election the old leader may still have responded to this frontend. A leader that is cut off from
 /// the other replicas keeps responding until the frontend hears of the new one. This also allows for clock skew.
 const CONTACT_AFTER_ELECTION_MS: f64 = 1_000.0;
 
-/// A step's time differs from that of its event by less than this. Steps are moved to keep them in causal order.
-const STEP_SHIFT_MS_MAX: f64 = 1_000.0;
-
-/// The last events of all replicas, newest first, except those that the `failovers` and `catch_ups` show as steps.
-pub(crate) fn other_events(
-    replicas: &[ReplicaState],
-    failovers: &[ObservedFailover],
-    catch_ups: &[CatchUp],
-) -> Vec<(ReplicaId, RaftEvent)> {
-    let of_failovers = failovers.iter().flat_map(|observed| &observed.failover.steps);
-    let shown: Vec<&Step> = of_failovers.chain(catch_ups.iter().flat_map(|catch_up| &catch_up.steps)).collect();
-    let is_shown = |step: Step| {
-        let mut alike = shown.iter().filter(|other| other.replica == step.replica && other.action == step.action);
-        alike.any(|other| (other.at - step.at).abs() < STEP_SHIFT_MS_MAX)
-    };
-    // Take each replica's events newest first, because the sort keeps the order of events within a millisecond.
-    let mut all: Vec<(ReplicaId, &RaftEvent)> =
-        replicas.iter().flat_map(|replica| replica.events().iter().rev().map(|event| (replica.id, event))).collect();
-    all.sort_by_key(|(id, event)| (std::cmp::Reverse(event.unix_ms), *id));
-    let others = all.into_iter().filter(|(id, event)| !Step::of(*id, event).is_some_and(is_shown)).take(EVENTS_MAX);
-    others.map(|(id, event)| (id, RaftEvent { what: sentence(event), ..event.clone() })).collect()
-}
-
-/// When the cluster lost its quorum, if a replica that responds has recorded that. An isolated replica loses its
-/// majority before the cluster does, so the latest loss counts.
-pub(crate) fn quorum_lost_at(replicas: &[ReplicaState]) -> Option<UnixMs> {
-    let is_about_quorum = |event: &&RaftEvent| {
-        matches!(event.details, EventDetails::QuorumLost | EventDetails::QuorumBack | EventDetails::Started { .. })
-    };
-    let latest = replicas.iter().filter_map(|replica| replica.current()?.events.iter().rfind(is_about_quorum));
-    Some(latest.filter(|event| event.details == EventDetails::QuorumLost).map(|event| event.unix_ms).max()? as UnixMs)
-}
-
-/// The event as a sentence, without reasons that can contain internal addresses.
-fn sentence(event: &RaftEvent) -> String {
-    match &event.details {
-        EventDetails::FollowerLost { replica, .. } => format!("replica {replica} does not respond"),
-        EventDetails::NoLeader { .. } => "has no leader".into(),
-        EventDetails::TransferFailed { .. } => "leadership transfer failed".into(),
-        EventDetails::SnapshotRefused { by, .. } => format!("replica {by} refused a snapshot"),
-        EventDetails::SetAside { .. } => "moved its corrupt files aside".into(),
-        EventDetails::Other => "an event from another version".into(),
-        _ => event.what.clone(),
-    }
-}
-
 /// The events of all replicas that have reported any.
 pub(crate) fn history(replicas: &[ReplicaState]) -> History<'_> {
-    History::of(replicas.iter().filter_map(|replica| replica.raft.as_ref()))
+    History::of(replicas.iter().map(|replica| (&replica.id, &replica.events)))
 }
 
 /// Returns the last failovers, newest first. An election counts only if this frontend saw an outage, or if a replica that had
@@ -140,7 +86,10 @@ pub(crate) fn catch_ups(replicas: &[ReplicaState], failovers: &[ObservedFailover
 
 #[cfg(test)]
 mod tests {
-    use bazaar_protocol::status::{events::CaughtUp, raft_view::RecordedLog};
+    use bazaar_protocol::status::{
+        events::{CaughtUp, EventDetails, RaftEvent},
+        raft_view::RecordedLog,
+    };
 
     use super::*;
     use crate::dashboard::fixtures::{self, outage};
@@ -165,26 +114,10 @@ mod tests {
         let mut replicas = fixtures::after_a_crash();
         for replica in 0..2 {
             assert_eq!(failovers(&replicas, &[]).len(), 1);
-            replicas[replica].raft.as_mut().unwrap().events[0].details = EventDetails::Started { starts: 2 };
+            replicas[replica].events[0].details = EventDetails::Started { starts: 2 };
         }
         assert_eq!(failovers(&replicas, &[]), []);
         assert_eq!(failovers(&replicas, &[outage()]).len(), 1);
-    }
-
-    #[test]
-    fn events_do_not_show_internal_addresses() {
-        let reason = || "replica 3 at 127.0.0.1:16018 does not respond".to_owned();
-        let hidden = [
-            EventDetails::FollowerLost { replica: 3, reason: reason() },
-            EventDetails::NoLeader { reason: reason() },
-            EventDetails::TransferFailed { reason: reason() },
-            EventDetails::SnapshotRefused { by: 3, reason: reason() },
-        ];
-        let mut replica = fixtures::replica(1);
-        replica.raft.as_mut().unwrap().events = hidden.map(|details| RaftEvent::new(5, 7, details)).into();
-        let shown = other_events(&[replica], &[], &[]);
-        assert!(shown.len() == 4 && shown.iter().all(|(_, event)| !event.what.contains("127.0.0.1")), "{shown:?}");
-        assert!(shown[0].1.what.contains("snapshot"), "the newest is not first: {shown:?}");
     }
 
     #[test]
@@ -202,19 +135,12 @@ mod tests {
     }
 
     #[test]
-    fn the_events_do_not_repeat_the_steps_of_a_failover() {
-        let replicas = fixtures::after_a_crash();
-        let others = other_events(&replicas, &failovers(&replicas, &[]), &[]);
-        assert_eq!(others.iter().map(|(_, event)| &event.what).collect::<Vec<_>>(), ["follows replica 3"; 2]);
-    }
-
-    #[test]
     fn the_first_start_of_a_replica_is_a_catch_up_unless_it_founded_the_cluster() {
         for (last, stories) in [(None, 1), (Some(0), 0)] {
             let log = Some(RecordedLog { last, ..RecordedLog::default() });
             let result = CaughtUp { leader: 3, by_snapshot: false, entries: 40, index: 40, took_ms: 5 };
             let mut replica = fixtures::replica(1);
-            replica.raft.as_mut().unwrap().events = vec![
+            replica.events = vec![
                 RaftEvent { log, ..RaftEvent::new(50, 0, EventDetails::Started { starts: 1 }) },
                 RaftEvent::new(60, 7, EventDetails::CaughtUp { result }),
             ];

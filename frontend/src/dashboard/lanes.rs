@@ -198,8 +198,7 @@ mod tests {
     fn a_follower_has_what_it_has_acknowledged_to_the_leader() {
         let mut replicas = [replica(1), replica(3)];
         log(&mut replicas[0]).last = Some(20);
-        let follower =
-            FollowerView { id: 1, incarnation: 0, matched: Some(38), lag: None, lag_ms: None, problem: None };
+        let follower = FollowerView { id: 1, matched: Some(38), lag: None, lag_ms: None, problem: None };
         replicas[1].raft.as_mut().unwrap().followers.push(follower);
         assert_eq!(Lanes::of(&replicas).rows[0].log.as_ref().unwrap().last, Some(38));
     }

@@ -29,6 +29,8 @@ pub(crate) struct View {
     pub(crate) warnings: BTreeSet<String>,
     /// The members, and all other replicas that respond. Sorted by ID.
     pub(crate) replicas: Vec<ReplicaState>,
+    /// The replica that accepts trades.
+    pub(crate) leader: Option<ReplicaId>,
     /// Why the catalog is not ready, or `None` if it is.
     pub(crate) catalog_problem: Option<CatalogProblem>,
     /// Whether this frontend knows a leader for trades.
@@ -39,21 +41,14 @@ pub(crate) struct View {
     pub(crate) failovers: Vec<ObservedFailover>,
     /// The last catch-ups that are not part of a failover, newest first.
     pub(crate) catch_ups: Vec<CatchUp>,
-    /// The last events that are not steps of those, newest first.
-    pub(crate) events: Vec<(ReplicaId, RaftEvent)>,
     pub(crate) traffic: Traffic,
 }
 
 impl View {
     /// The leader that accepts trades.
     pub(crate) fn leader(&self) -> Option<&ReplicaState> {
-        newest_leader(&self.replicas)
+        self.replicas.iter().find(|replica| Some(replica.id) == self.leader)
     }
-}
-
-/// The leader that accepts trades. An old leader can still believe that it leads, so the highest term counts.
-pub(crate) fn newest_leader(replicas: &[ReplicaState]) -> Option<&ReplicaState> {
-    replicas.iter().filter(|replica| replica.leads()).max_by_key(|replica| replica.term())
 }
 
 /// What the dashboard knows about one replica.
@@ -64,9 +59,11 @@ pub(crate) struct ReplicaState {
     pub(crate) health: Result<Health, Absence>,
     /// The last Raft state that the replica has reported.
     pub(crate) raft: Option<RaftView>,
+    /// The newest events that it had recorded by then, oldest first.
+    pub(crate) events: Vec<RaftEvent>,
     /// Whether `raft` is from this update.
     pub(crate) is_current: bool,
-    /// Whether the newest known membership includes the replica. True if no membership is known.
+    /// Whether the replica is a voter, or a learner of the leader.
     pub(crate) is_member: bool,
 }
 
@@ -78,11 +75,6 @@ impl ReplicaState {
     /// Whether `bazaar cluster isolate` has cut it off from the others.
     pub(crate) fn is_isolated(&self) -> bool {
         self.health.as_ref().is_ok_and(|health| health.isolated)
-    }
-
-    /// Whether this replica is the leader and accepts trades.
-    pub(crate) fn leads(&self) -> bool {
-        self.health.as_ref().is_ok_and(|health| health.role == Role::Leader && health.ready)
     }
 
     /// Whether the replica reports that it has no data, because it is new or was wiped.
@@ -110,22 +102,12 @@ impl ReplicaState {
         self.current().is_some_and(|raft| raft.role == Role::Leader && raft.problem.is_some())
     }
 
-    /// The Raft events that this replica has reported, oldest first.
-    pub(crate) fn events(&self) -> &[RaftEvent] {
-        self.raft.as_ref().map_or(&[], |raft| raft.events.as_slice())
-    }
-
     /// Converts this state to the form from which the health of the cluster is assessed. `now` is in milliseconds since
     /// the Unix epoch.
     pub(crate) fn report(&self, now: f64) -> ReplicaReport {
-        let elected = self.events().iter().rev().find(|event| event.is_election() && Some(event.term) == self.term());
-        let leads_for = match elected {
-            // The event's timestamp is from the replica's clock, which can be ahead of ours.
-            Some(event) if self.leads() => {
-                Some(Duration::from_secs_f64((now - event.unix_ms as f64).max(0.0) / 1_000.0))
-            }
-            _ => None,
-        };
+        let elected = self.events.iter().rev().find(|event| event.is_election() && Some(event.term) == self.term());
+        // The event's timestamp is from the replica's clock, which can be ahead of ours.
+        let leads_for = elected.map(|event| Duration::from_secs_f64((now - event.unix_ms as f64).max(0.0) / 1_000.0));
         ReplicaReport { id: self.id, health: self.health.clone(), leads_for }
     }
 }

@@ -75,7 +75,7 @@ async fn the_dashboard_works_without_scripts_and_allows_no_external_content() {
     for text in ["replica 2 leads term 5", "newest entries", "its events may be missing"] {
         assert!(page.text.contains(text), "{text}: {}", page.text);
     }
-    for section in ["raft-events", "log", "cluster", "failovers", "traffic"] {
+    for section in ["log", "cluster", "failovers", "traffic"] {
         assert!(page.text.contains(&format!("<section id=\"{section}\"")), "{section}");
     }
     assert!(!page.text.contains("http://") && !page.text.contains("https://"), "the page has an external URL");

@@ -29,7 +29,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I: IntoIterator<Item = Entry> + Send,
         I::IntoIter: Send,
     {
-        self.write_entries(entries)?;
+        self.write_entries(entries.into_iter().inspect(|Entry { log_id, .. }| {
+            tracing::debug!(index = log_id.index, term = log_id.leader_id.term, "appending an entry");
+        }))?;
         // Raft counts the entries as stored only at the callback. They are readable already, so a leader sends them to
         // its followers while its own disk syncs (Raft dissertation, section 10.2.1).
         self.after_flush(move |result| callback.io_completed(result));
@@ -75,6 +77,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
+        tracing::debug!(index = committed.map(|id| id.index), "committed the entries up to");
         // This needs no separate write: the commit index may be lost, because the leader resends it (figure 2). Storing
         // it only lets a restarted replica apply entries before it hears from a leader.
         self.note_committed(committed)

@@ -14,7 +14,12 @@ use bazaar_protocol::{
         admin::{Finding, Inventory, InventoryStock, Transfer},
     },
     internal::{JoinReply, JoinRequest, RejoinReply, RejoinRequest},
-    status::raft_view::{DiskView, EntryView, FollowerView, MembershipView, RaftView, SnapshotStart, VoteView},
+    status::{
+        events::RaftEvent,
+        raft_view::{
+            DiskView, EntryView, FollowerView, MembershipView, RaftView, SnapshotStart, StateDigest, VoteView,
+        },
+    },
 };
 use bazaar_runtime::{
     ApiFailure, Auth, Json, JsonResponse, Query, Routes, Tls,
@@ -58,7 +63,11 @@ pub fn routes(replica: Arc<Replica>, restorer: &Arc<Restorer>, tls: &Tls, auth: 
     let changes = auth.guard(|_| Some(Permission::Admin), changes);
     let changes = tls.only(|who| who == Identity::Operator, changes);
     // The dashboard needs only these, so frontends have no access to the other routes.
-    let dashboard = OpenApiRouter::default().routes(routes!(raft)).routes(routes!(log)).routes(routes!(digest));
+    let dashboard = OpenApiRouter::default()
+        .routes(routes!(raft))
+        .routes(routes!(events))
+        .routes(routes!(log))
+        .routes(routes!(digest));
     let dashboard = tls.only(|who| matches!(who, Identity::Operator | Identity::Frontend), dashboard);
     let operator = OpenApiRouter::default()
         .routes(routes!(inventory))
@@ -106,45 +115,53 @@ async fn raft(State(replica): Shared) -> Result<Outline<Data<RaftView>>, ApiFail
     let totals = replica.state.totals();
     let leads = status.role == bazaar_protocol::api::Role::Leader;
     let mut members = replica.view.members().members;
-    if !leads {
-        // Only the leader knows the lags. A follower does not even know its own, so it shows none.
-        members.iter_mut().for_each(|member| (member.lag, member.lag_ms) = (None, None));
-    }
-    let last = metrics.last_log_index;
-    let followers =
-        members.iter().filter(|member| leads && member.id != replica.view.id()).map(|member| FollowerView {
+    let mut followers = Vec::new();
+    for member in &mut members {
+        // The progress of a member is shown once, under `followers`. Only the leader knows it.
+        let follower = FollowerView {
             id: member.id,
-            incarnation: member.incarnation,
-            matched: member.lag.zip(last).map(|(lag, last)| last.saturating_sub(lag)),
-            lag: member.lag,
-            lag_ms: member.lag_ms,
-            problem: member.problem.clone(),
-        });
+            matched: member.lag.zip(metrics.last_log_index).map(|(lag, last)| last.saturating_sub(lag)),
+            lag: member.lag.take(),
+            lag_ms: member.lag_ms.take(),
+            problem: member.problem.take(),
+        };
+        if leads && member.id != replica.view.id() {
+            followers.push(follower);
+        }
+    }
     let view = RaftView {
         id: replica.view.id(),
         cluster_id: replica.view.cluster_id().to_owned(),
         role: status.role,
         term: status.term,
-        vote: VoteView {
-            term: metrics.vote.leader_id.term,
-            candidate: metrics.vote.leader_id.voted_for.replica,
-            committed: metrics.vote.committed,
-        },
+        vote: VoteView { candidate: metrics.vote.leader_id.voted_for.replica, committed: metrics.vote.committed },
         leader: replica.view.present_leader(&status),
         problem: replica.view.why_no_progress(status.role),
         log: log_view(&metrics),
         snapshot: metrics.snapshot.map(position),
         snapshot_problem: replica.state.snapshot_problem(),
-        followers: followers.collect(),
+        followers,
         membership: MembershipView { set_at: metrics.membership_config.log_id().map(position), members },
         quorum_ack_age_ms: status.quorum_ack_age_ms(Instant::now()),
         released: leads.then(|| replica.gate.released()),
         catalog_exposed: leads.then(|| replica.gate.catalog_exposed()),
         disk,
-        digest: DigestView { number: totals.orders, digest: totals.digest.to_string(), orders: totals.orders },
-        events: replica.events.all(),
+        digest: StateDigest { number: totals.orders, digest: totals.digest.to_string() },
+        events: replica.events.brief(),
     };
     Ok(Outline(Data { data: view }))
+}
+
+/// The history of this replica
+///
+/// Its last 1,000 events, oldest first: elections, votes, step-downs, snapshots, catch-ups and membership changes.
+#[utoipa::path(
+    get, path = "/admin/events", operation_id = "list_raft_events", tag = "raft",
+    responses((status = 200, description = "The events.", body = Data<Vec<RaftEvent>>)),
+    extensions(("x-errors" = json!([ErrorKind::NoLeader]))),
+)]
+async fn events(State(replica): Shared) -> Outline<Data<Vec<RaftEvent>>> {
+    Outline(Data { data: replica.events.all() })
 }
 
 /// Measures the disk usage of the log and the state. Blocks.

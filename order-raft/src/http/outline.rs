@@ -1,29 +1,20 @@
-//! Terminal-friendly JSON: one line per field of the outer objects and per item of their lists.
-
-use std::io::{self, Write};
+//! JSON for a terminal: a value takes one line if it fits, and otherwise one line for each field or item.
 
 use axum::{
     http::header,
     response::{IntoResponse, Response},
 };
 use serde::Serialize;
-use serde_json::{Serializer, ser::Formatter};
 
-/// Object fields get their own line down to this nesting depth, and list items one level deeper.
-const DEPTH_MAX: usize = 3;
+/// A value that would be wider than this is broken into lines. The rest of 120 columns is for closing brackets.
+const COLUMNS_MAX: usize = 116;
 
-/// A JSON response in which only the outer levels are broken into lines. Full pretty-printing would take ten lines for
-/// each event.
+/// A JSON response that is laid out for reading. Full pretty-printing would fill several screens.
 pub(super) struct Outline<T>(pub(super) T);
 
 impl<T: Serialize> Outline<T> {
-    /// Serializes the value as JSON, with line breaks in the outer levels and a newline at the end.
-    fn text(&self) -> Vec<u8> {
-        let mut text = Vec::new();
-        let mut serializer = Serializer::with_formatter(&mut text, Lines::default());
-        self.0.serialize(&mut serializer).expect("a response can be serialized");
-        text.push(b'\n');
-        text
+    fn text(&self) -> String {
+        lay_out(&serde_json::to_string(&self.0).expect("a response can be serialized"), "") + "\n"
     }
 }
 
@@ -33,49 +24,41 @@ impl<T: Serialize> IntoResponse for Outline<T> {
     }
 }
 
-/// A JSON formatter that starts a new, indented line for each field or item of the outer levels.
-#[derive(Default)]
-struct Lines {
-    /// The current nesting depth.
-    depth: usize,
-}
-
-impl Lines {
-    /// Writes the comma before a field or item, and starts a new line unless the nesting is deeper than `depth_max`.
-    fn begin_item<W: Write + ?Sized>(&self, writer: &mut W, is_first: bool, depth_max: usize) -> io::Result<()> {
-        writer.write_all(if is_first { b"" } else { b"," })?;
-        if self.depth <= depth_max { write!(writer, "\n{}", "  ".repeat(self.depth)) } else { Ok(()) }
+/// Lays out compact JSON, which is a value or a `"name":value` pair and starts at this `indent`. The items of a list
+/// are never broken, so that `grep` finds whole ones.
+fn lay_out(json: &str, indent: &str) -> String {
+    let is_list = json.ends_with(']');
+    if indent.len() + json.len() <= COLUMNS_MAX || !(is_list || json.ends_with('}')) {
+        return json.to_owned();
     }
-}
-
-impl Formatter for Lines {
-    fn begin_object<W: Write + ?Sized>(&mut self, writer: &mut W) -> io::Result<()> {
-        self.depth += 1;
-        writer.write_all(b"{")
+    let indent = format!("{indent}  ");
+    let mut text = String::new();
+    let mut start = 0;
+    let mut depth = 0;
+    let mut is_in_string = false;
+    let mut bytes = json.bytes().enumerate();
+    while let Some((at, byte)) = bytes.next() {
+        match byte {
+            b'"' => is_in_string = !is_in_string,
+            b'\\' => drop(bytes.next()),
+            _ if is_in_string => {}
+            b'{' | b'[' => {
+                depth += 1;
+                if depth == 1 {
+                    text += &json[..=at];
+                    start = at + 1;
+                }
+            }
+            b',' | b'}' | b']' if depth == 1 => {
+                let part = if is_list { &json[start..at] } else { &lay_out(&json[start..at], &indent) };
+                text += &format!("\n{indent}{part}{}", char::from(byte));
+                start = at + 1;
+            }
+            b'}' | b']' => depth -= 1,
+            _ => {}
+        }
     }
-
-    fn end_object<W: Write + ?Sized>(&mut self, writer: &mut W) -> io::Result<()> {
-        self.depth -= 1;
-        writer.write_all(b"}")
-    }
-
-    fn begin_array<W: Write + ?Sized>(&mut self, writer: &mut W) -> io::Result<()> {
-        self.depth += 1;
-        writer.write_all(b"[")
-    }
-
-    fn end_array<W: Write + ?Sized>(&mut self, writer: &mut W) -> io::Result<()> {
-        self.depth -= 1;
-        writer.write_all(b"]")
-    }
-
-    fn begin_object_key<W: Write + ?Sized>(&mut self, writer: &mut W, is_first: bool) -> io::Result<()> {
-        self.begin_item(writer, is_first, DEPTH_MAX)
-    }
-
-    fn begin_array_value<W: Write + ?Sized>(&mut self, writer: &mut W, is_first: bool) -> io::Result<()> {
-        self.begin_item(writer, is_first, DEPTH_MAX + 1)
-    }
+    text
 }
 
 #[cfg(test)]
@@ -83,15 +66,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_item_of_a_list_takes_one_line() {
-        let value = serde_json::json!({"data": {"events": [{"a": 1, "b": [2, 3]}, {"a": 4}], "id": 5}});
+    fn only_wide_values_are_broken_and_each_item_of_a_list_takes_one_line() {
+        let wide = serde_json::Value::from("\"},[é\\".repeat(20));
+        let value =
+            serde_json::json!({"data": {"a": [{"a": wide, "b": [2, 3]}, 4], "b": {"c": 5, "d": []}, "e": wide}});
         let expected = r#"{
   "data":{
-    "events":[
-      {"a":1,"b":[2,3]},
-      {"a":4}],
-    "id":5}}
+    "a":[
+      {"a":WIDE,"b":[2,3]},
+      4],
+    "b":{"c":5,"d":[]},
+    "e":WIDE}}
 "#;
-        assert_eq!(String::from_utf8(Outline(value).text()).unwrap(), expected);
+        assert_eq!(Outline(value).text(), expected.replace("WIDE", &wide.to_string()));
     }
 }

@@ -1,5 +1,5 @@
 //! The replica's event log: elections, snapshots, repairs and the like. The newest events are kept in memory for
-//! `GET /admin/raft`, and in a file that survives a restart.
+//! `GET /admin/events`, and in a file that survives a restart.
 
 use std::{
     collections::VecDeque,
@@ -17,7 +17,7 @@ use bazaar_protocol::{
     api::Role,
     status::{
         events::{EventDetails, RaftEvent},
-        raft_view::RecordedLog,
+        raft_view::{BriefEvent, RecordedLog},
     },
 };
 use bazaar_runtime::storage::data_dir::write_durably;
@@ -27,6 +27,9 @@ use crate::raft::{data_dir::EVENTS_FILE, status::ReplicaStatus};
 
 /// The number of events that are kept in memory.
 const EVENTS_MAX: usize = 1_000;
+/// The number of events in `GET /admin/raft`, and the length at which their descriptions still fit on a line there.
+const BRIEF_EVENTS_MAX: usize = 5;
+const BRIEF_BYTES_MAX: usize = 62;
 /// When the file reaches this many lines, it is rewritten with only the newest [`EVENTS_MAX`] events.
 const FILE_LINES_MAX: usize = 2 * EVENTS_MAX;
 /// The maximum number of events that may wait to be written to the file. Further events are kept only in memory.
@@ -92,6 +95,18 @@ impl Events {
         if is_lost {
             tracing::warn!("event not written to the event file: the write queue is full");
         }
+    }
+
+    /// The few newest events, oldest first, without details and with long descriptions cut after a word.
+    pub fn brief(&self) -> Vec<BriefEvent> {
+        let ring = self.ring.lock();
+        let brief = |RaftEvent { unix_ms, term, what, .. }: &RaftEvent| {
+            let start = &what[..what.floor_char_boundary(BRIEF_BYTES_MAX - "...".len())];
+            let words = start.rsplit_once(' ').map_or(start, |(words, _)| words);
+            let what = if what.len() > BRIEF_BYTES_MAX { format!("{words} ...") } else { what.clone() };
+            BriefEvent { unix_ms: *unix_ms, term: *term, what }
+        };
+        ring.range(ring.len().saturating_sub(BRIEF_EVENTS_MAX)..).map(brief).collect()
     }
 
     /// The events, oldest first.

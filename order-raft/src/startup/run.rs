@@ -58,6 +58,7 @@ pub async fn run(
     let data = lock_directory(&options.data)?;
     let path = data.path().to_owned();
     let id = options.id;
+    tracing::info!(id, data = %path.display(), "replica starting");
     offload(move || switch::finish(&path, id)).await.context("cannot finish the restore")?;
     // The restart after a switch keeps the arguments, but `--bootstrap` was meant for the cluster before it.
     if switch::has_happened(data.path()) {

@@ -104,7 +104,7 @@ fn an_undo_acts_on_the_leader_that_was_taken_away() -> Result<()> {
 }
 
 #[test]
-fn two_leaders_return_one_by_one_and_an_unclear_target_changes_nothing() -> Result<()> {
+fn two_leaders_return_one_by_one_and_an_unknown_target_changes_nothing() -> Result<()> {
     let cluster = Local::start()?;
     let act = |verb| -> Result<String> {
         Ok(cluster.succeeds(&[verb, "leader"])?.split_whitespace().nth(1).context("no name")?.to_owned())
@@ -112,12 +112,9 @@ fn two_leaders_return_one_by_one_and_an_unclear_target_changes_nothing() -> Resu
     let stopped = act("stop")?;
     let paused = act("pause")?;
     ensure!(act("restart")? == stopped && act("resume")? == paused);
-    cluster.succeeds(&["stop", "1"])?;
+    cluster.succeeds(&["kill", "1"])?;
+    ensure!(act("restart")? == "replica-1", "'restart leader' must bring back the only replica that is down");
     let pids = cluster.pids()?;
-    for verb in ["resume", "restart"] {
-        let error = cluster.fails(&[verb, "leader"])?;
-        ensure!(error.contains("bazaar cluster restart 1"), "{error}");
-    }
     for verb in ["kill", "stop", "pause", "resume", "restart"] {
         for (unknown, reason) in [("9", "unknown replica 9"), ("frontend-2", "unknown frontend-2")] {
             let done = run(cluster.command(&[verb, unknown]))?;

@@ -20,8 +20,8 @@ async fn raft(cluster: &Local, id: u64) -> Result<Value> {
 /// Waits for an event of this kind, and returns its details.
 async fn event(cluster: &Local, id: u64, kind: &str) -> Result<Value> {
     wait_until(&format!("replica {id} has the event {kind}"), || async {
-        let view = raft(cluster, id).await.ok()?;
-        let mut details = view["events"].as_array()?.iter().map(|event| &event["details"]);
+        let (_, body) = cluster.prepared.get(&format!("{}/admin/events", cluster.prepared.admin_url(id))).await.ok()?;
+        let mut details = body["data"].as_array()?.iter().map(|event| &event["details"]);
         details.rfind(|details| details["event"] == kind).cloned()
     })
     .await

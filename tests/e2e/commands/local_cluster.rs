@@ -179,8 +179,8 @@ fn commands_that_cannot_succeed_stop_no_process() -> Result<()> {
     }
     fs::write(&config, &good)?;
     cluster.succeeds(&["pause", "1"])?;
-    let error = cluster.fails(&["start"])?;
-    ensure!(error.contains("replica-1 is paused") && error.contains("bazaar cluster resume 1"), "{error}");
+    let told = cluster.succeeds(&["start"])?;
+    ensure!(told.contains("replica-1 is paused") && told.contains("bazaar cluster resume 1"), "{told}");
     // Without replica 2, only one replica would be left.
     let error = cluster.fails(&["replace", "2"])?;
     ensure!(error.contains("only 1 of 3 voters would be healthy"), "{error}");

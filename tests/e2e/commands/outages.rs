@@ -55,7 +55,7 @@ fn without_a_quorum_every_command_gives_up_and_names_the_cure() -> Result<()> {
         ensure!(stderr.contains("waiting for ") && stderr.contains("without verifying"), "{stderr}");
 
         let running = COMMANDS.map(|line| scope.spawn(move || fails_with_hint(cluster, line, hint)));
-        ensure!(cluster.fails(&["kill", "leader"])?.contains("bazaar cluster restart"));
+        ensure!(cluster.fails(&["kill", "leader"])?.contains(hint));
         running.into_iter().try_for_each(|command| command.join().expect("the command does not panic").map(drop))
     })
 }

@@ -14,14 +14,8 @@ pub(super) const ENTER: &str = "\u{e007}";
 const ESCAPE: &str = "\u{e00c}";
 const LEFT: &str = "\u{e012}";
 const RIGHT: &str = "\u{e014}";
-const PARTS: [&str; 6] = [
-    "#banner .sentence",
-    "#raft-events p",
-    "#log .lane a.cell",
-    "#part-cluster .node.leader",
-    "#failovers p",
-    "#traffic .chart svg",
-];
+const PARTS: [&str; 5] =
+    ["#banner .sentence", "#log .lane a.cell", "#part-cluster .node.leader", "#failovers p", "#traffic .chart svg"];
 
 /// A cluster, and a browser that shows its dashboard.
 pub(super) struct Fixture {

@@ -98,7 +98,7 @@ const REPLICA_ADMIN: &[Rule] = &[
     (PROBES, CLUSTER, None),
     METRICS,
     (&["GET /health", "GET /ping"], CLUSTER, None),
-    (&["GET /admin/raft", "GET /admin/log", "GET /admin/digest"], &[Frontend, Operator], None),
+    (&["GET /admin/raft", "GET /admin/events", "GET /admin/log", "GET /admin/digest"], &[Frontend, Operator], None),
     (&["GET /admin/inventory", "GET /admin/audit"], &[Operator], None),
     (&["POST /admin/backup", "GET /admin/members", "GET /admin/bootstrap"], &[Operator], None),
     RESTORE[0],

@@ -4,7 +4,7 @@ use std::fs;
 
 use anyhow::Result;
 use bazaar_harness::{
-    Cluster, Name,
+    Cluster,
     refusal::{check_reason, expect_error},
     tokens::tokens_file,
     wait::WAIT_MAX,
@@ -160,7 +160,6 @@ async fn a_token_that_is_bound_anew_loses_its_earlier_account() -> Result<()> {
 
     let file = directory.path().join("tokens.toml");
     fs::write(&file, fs::read_to_string(&file)?.replace("account = \"alice\"", "account = \"bob\""))?;
-    cluster.signal(Name::Frontend(1), "HUP")?;
     let rebound = json!({"name": "alice", "scopes": ["read", "trade"], "account": "bob"});
     wait_until("the token is bound anew", || async {
         data(read("/token")).await.ok().filter(|token| *token == rebound)

@@ -58,7 +58,7 @@ async fn a_cluster_with_tls_survives_a_failover_and_renewed_certificates() -> Re
     // Replaces all certificates, but not the CA, while the processes run.
     cluster.make_certificates("renew")?;
     for name in cluster.names().filter(|name| *name != Name::Replica(killed)) {
-        cluster.signal(name, "HUP")?;
+        cluster.wait_logged(name, "reloaded the").await?;
     }
     cluster.restart(Name::Replica(killed)).await?;
     let (status, body) = cluster.trade("after", "S1", "buy", 1).await?;

@@ -96,7 +96,6 @@ pub fn program(name: &str) -> Option<PathBuf> {
 pub fn send_signal(process: u32, name: &str) -> Result<()> {
     let signal = match name {
         "CONT" => Signal::CONT,
-        "HUP" => Signal::HUP,
         "INT" => Signal::INT,
         "KILL" => Signal::KILL,
         "QUIT" => Signal::QUIT,

@@ -2,22 +2,24 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::Result;
 use bazaar_protocol::{
     Address, ReplicaId,
     api::{
-        BootstrapStep, BootstrapView, Data, DigestView, Health, MemberChange, Members, Role, ServiceAddress, StockView,
+        BootstrapStep, BootstrapView, Data, DigestView, Health, MemberChange, Members, ServiceAddress, StockView,
         admin::{Finding, Inventory, ListingReceipt, Transfer},
         headers,
         leases::FrontendStatus,
         restore::{RESTORE_PATH, RestoreView, SwitchRequest, UPLOAD_PATH, UploadQuery},
     },
     config::{ClusterConfig, ReadConsistency, ReplicaConfig},
-    status::raft_view::{EntryView, RaftView, SnapshotStart},
+    status::{
+        events::RaftEvent,
+        raft_view::{EntryView, RaftView, SnapshotStart},
+    },
 };
 use bazaar_runtime::{Caller, backup::MEDIA_TYPE, dns};
 use bazaar_shop::Listing;
-use futures::future::join_all;
 use reqwest::{Body, Response, header::CONTENT_TYPE};
 use serde::{Serialize, de::DeserializeOwned};
 use stock_bazaar::{Reply, http::successful};
@@ -28,11 +30,7 @@ use crate::{
         OUTAGE_TIMEOUT,
         frontend::{client, get_json, post_json, send},
     },
-    output::{
-        Printer,
-        exit::{CliError, Exit, Failure, with_hint},
-        hint,
-    },
+    output::exit::{CliError, Exit, Failure, with_hint},
 };
 
 /// Timeout for small reads, such as health and membership. It is short so that one paused process does not delay the
@@ -46,11 +44,6 @@ const LIVENESS_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for a leadership or membership change. It exceeds the server's timeout so that the user sees the server's
 /// error.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(12);
-/// How long to wait until all replicas are up to date, while they respond and have a leader.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
-const HEALTHY_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// A replica counts as caught up if it has applied all but this many entries of the leader's log.
-const LAG_ENTRIES_MAX: u64 = 100;
 
 /// Finds the replica with this id in the configuration. An unknown id is a usage error.
 pub fn configured(config: &ClusterConfig, id: ReplicaId) -> Result<&ReplicaConfig, CliError> {
@@ -61,6 +54,8 @@ pub fn configured(config: &ClusterConfig, id: ReplicaId) -> Result<&ReplicaConfi
 #[derive(Debug, Clone)]
 pub struct Replica {
     pub id: ReplicaId,
+    /// Whether it is a paused process of a local cluster. Over the network, that would look like a broken link.
+    pub is_paused: bool,
     caller: Caller,
     service: Address,
     admin: Address,
@@ -69,7 +64,13 @@ pub struct Replica {
 impl Replica {
     /// Creates a client for a configured replica. It connects lazily.
     pub fn new(config: &ReplicaConfig, caller: &Caller) -> Self {
-        Self { id: config.id, caller: caller.clone(), service: config.service.clone(), admin: config.admin.clone() }
+        Self {
+            id: config.id,
+            is_paused: false,
+            caller: caller.clone(),
+            service: config.service.clone(),
+            admin: config.admin.clone(),
+        }
     }
 
     /// Clients for all replicas in the configuration.
@@ -81,7 +82,7 @@ impl Replica {
     /// address is known, so admin requests will fail. Returns `None` if that address is invalid.
     pub fn of_voter(voter: &ServiceAddress, caller: &Caller) -> Option<Self> {
         let service: Address = voter.service.parse().ok()?;
-        Some(Self { id: voter.id, caller: caller.clone(), admin: service.clone(), service })
+        Some(Self { id: voter.id, is_paused: false, caller: caller.clone(), admin: service.clone(), service })
     }
 
     /// The address of the service listener.
@@ -102,6 +103,11 @@ impl Replica {
     /// Reads the replica's Raft state, with `GET /admin/raft`.
     pub async fn raft(&self) -> Result<RaftView, Failure> {
         self.data(&self.admin, "/admin/raft", CONTENT_TIMEOUT).await
+    }
+
+    /// Reads the replica's history, oldest first, with `GET /admin/events`.
+    pub async fn events(&self) -> Result<Vec<RaftEvent>, Failure> {
+        self.data(&self.admin, "/admin/events", CONTENT_TIMEOUT).await
     }
 
     /// `POST /admin/transfer`: transfers leadership to another replica.
@@ -275,60 +281,4 @@ pub async fn ready(caller: &Caller, base: &str) -> Result<(), Failure> {
 pub async fn catalog_frontends(caller: &Caller, catalog: &Address) -> Result<Vec<FrontendStatus>, Failure> {
     let body: Data<Vec<FrontendStatus>> = get_json(caller, &caller.url(catalog, "/frontends"), LOOK_TIMEOUT).await?;
     Ok(body.data)
-}
-
-/// Fails if `bazaar cluster isolate` has cut off one of the replicas. Commands check this before they wait for all
-/// replicas to catch up, because an isolated replica never would.
-pub fn must_be_connected(healths: &[Result<Health, Failure>]) -> Result<(), CliError> {
-    let Some(Health { id, .. }) = healths.iter().flatten().find(|health| health.isolated) else { return Ok(()) };
-    Err(CliError::new(
-        Exit::Unavailable,
-        format!("replica {id} is isolated; reconnect it with: {}", hint::command("cluster heal")),
-    ))
-}
-
-/// Waits until there is a leader and all others have caught up with it, and says so if that takes a while. Returns the
-/// leader's id. Fails after [`OUTAGE_TIMEOUT`] without a leader or with a silent replica.
-pub async fn wait_healthy(printer: Printer, replicas: &[Replica]) -> Result<ReplicaId> {
-    let waiting = async {
-        let began = Instant::now();
-        let mut complete_at = began;
-        loop {
-            let healths = join_all(replicas.iter().map(Replica::health)).await;
-            must_be_permitted(&healths)?;
-            must_be_connected(&healths)?;
-            let problem = match leader_and_laggard(replicas, healths) {
-                Ok((leader, None)) => return Ok(leader),
-                Ok((_, Some(laggard))) => {
-                    complete_at = Instant::now();
-                    anyhow!("replica {laggard} has not caught up")
-                }
-                Err(problem) => problem,
-            };
-            if complete_at.elapsed() >= OUTAGE_TIMEOUT || began.elapsed() >= CATCH_UP_TIMEOUT {
-                let message = format!("the cluster is not healthy after {} s: {problem}", began.elapsed().as_secs());
-                bail!(CliError::new(Exit::Unavailable, message));
-            }
-            tokio::time::sleep(HEALTHY_POLL_INTERVAL).await;
-        }
-    };
-    printer.wait_for("a healthy cluster", waiting).await
-}
-
-/// Returns the leader, and a replica that has not caught up with it, if any. Fails if there is no leader, or if one of
-/// the `replicas` has not responded.
-fn leader_and_laggard(
-    replicas: &[Replica],
-    responses: Vec<Result<Health, Failure>>,
-) -> Result<(ReplicaId, Option<ReplicaId>)> {
-    let mut healths = Vec::with_capacity(replicas.len());
-    for (replica, response) in replicas.iter().zip(responses) {
-        healths.push(response.map_err(|failure| anyhow!("no response from replica {} ({failure})", replica.id))?);
-    }
-    let leader =
-        healths.iter().find(|health| health.role == Role::Leader && health.ready).context("there is no leader")?;
-    let last = leader.last_log_index.unwrap_or(0);
-    let is_behind = |applied: Option<u64>| applied.unwrap_or(0) + LAG_ENTRIES_MAX < last;
-    let laggard = healths.iter().find(|health| health.leader != Some(leader.id) || is_behind(health.applied));
-    Ok((leader.id, laggard.map(|health| health.id)))
 }

@@ -5,16 +5,19 @@ use std::time::Duration;
 use bazaar_protocol::{
     ReplicaId,
     api::Role,
-    status::failover::{CatchUp, Failover, History, Step, UnixMs},
+    status::{
+        failover::{CatchUp, Failover, History, Step, UnixMs},
+        health::Absence,
+    },
 };
-use futures::future::join_all;
 use tokio::time::{sleep, timeout};
 
 use super::{
     admin::Replica,
     election::{self, POLL_INTERVAL},
+    health::overview,
 };
-use crate::output::{exit::Failure, hint, terminal::print_note};
+use crate::output::{hint, terminal::print_note};
 
 /// How long a command waits for a rejoining replica. The catch-up continues after the timeout.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -23,28 +26,26 @@ const PROGRESS_EVERY: Duration = Duration::from_secs(2);
 const RECORD_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Waits until replica `id`, which rejoined at `since`, has caught up. Returns its steps, including any election it
-/// triggered. `running` are the replicas that can respond, out of `voters` configured ones.
+/// triggered.
 ///
 /// # Errors
 /// A user-facing message if the replica cannot catch up or takes longer than a minute.
-pub async fn wait(id: ReplicaId, running: &[Replica], voters: usize, since: UnixMs) -> Result<Vec<Step>, String> {
+pub async fn wait(id: ReplicaId, replicas: &[Replica], since: UnixMs) -> Result<Vec<Step>, String> {
     loop {
-        let views = join_all(running.iter().map(Replica::raft)).await;
-        if let Some(steps) = steps_since(&History::of(views.iter().flatten()), id, since) {
+        let overview = overview(replicas).await;
+        if let Some(steps) = steps_since(&History::of(&election::events(replicas, &overview).await), id, since) {
             return Ok(steps);
         }
-        let mut healths = join_all(running.iter().map(Replica::health)).await;
-        let is_gone = |health: &Result<_, _>| matches!(health, Err(Failure::Refused(_)));
-        let runs = running.iter().zip(&healths).any(|(replica, health)| replica.id == id && !is_gone(health));
-        healths.retain(|health| !is_gone(health));
-        let own = healths.iter().flatten().find(|health| health.id == id);
-        let obstacle = match own {
-            Some(health) if health.isolated => Some("it is isolated".to_owned()),
-            Some(health) if health.role == Role::Joining => Some("it has no usable data".to_owned()),
-            _ if !runs => Some("it is not running".to_owned()),
-            _ if is_removed(id, running).await => Some("it is not a member".to_owned()),
-            _ => election::lacks_majority(&healths, voters)
-                .map(|(left, voters)| format!("{left} of {voters} replicas cannot form a majority")),
+        let obstacle = match (overview.health(id), overview.absence(id)) {
+            (_, Some(why @ (Absence::Down(_) | Absence::Paused))) => Some(format!("it is {}", why.state())),
+            (Some(own), _) if own.isolated => Some("it is isolated".to_owned()),
+            (Some(own), _) if own.role == Role::Joining => Some("it has no usable data".to_owned()),
+            _ if overview.lacks_quorum() => {
+                Some(format!("{} of {} replicas cannot form a majority", overview.votes(), overview.voters().len()))
+            }
+            (Some(own), _) if overview.is_foreign(own) => Some("it has the data of another cluster".to_owned()),
+            _ if !overview.voters().contains(&id) => Some("it is not a voting member".to_owned()),
+            _ => None,
         };
         if let Some(obstacle) = obstacle {
             return Err(format!("replica {id} cannot catch up yet: {obstacle}"));
@@ -61,21 +62,14 @@ pub async fn wait(id: ReplicaId, running: &[Replica], voters: usize, since: Unix
 pub async fn of_new_member(member: &Replica) -> Vec<Step> {
     let recorded = async {
         loop {
-            if let Some(catch_up) = CatchUp::all(&History::of(&member.raft().await)).pop() {
+            let events = member.events().await.unwrap_or_default();
+            if let Some(catch_up) = CatchUp::all(&History::of([(&member.id, &events)])).pop() {
                 return catch_up.own_steps().cloned().collect();
             }
             sleep(POLL_INTERVAL).await;
         }
     };
     timeout(RECORD_TIMEOUT, recorded).await.unwrap_or_default()
-}
-
-/// Whether one of the `running` replicas is a leader whose membership excludes replica `id`.
-pub async fn is_removed(id: ReplicaId, running: &[Replica]) -> bool {
-    let healths = join_all(running.iter().map(Replica::health)).await;
-    let leader = election::leader_among(&healths).and_then(|leader| running.iter().find(|it| it.id == leader.id));
-    let Some(leader) = leader else { return false };
-    leader.members().await.is_ok_and(|list| list.members.iter().all(|member| member.id != id))
 }
 
 /// The steps after `since`; `None` unless replica `id` has rejoined and caught up since then.
@@ -97,10 +91,9 @@ fn steps_since(history: &History<'_>, id: ReplicaId, since: UnixMs) -> Option<Ve
 pub async fn show_progress(id: ReplicaId, replicas: &[Replica]) {
     loop {
         sleep(PROGRESS_EVERY).await;
-        let views = join_all(replicas.iter().map(Replica::raft)).await;
-        let own = views.iter().flatten().find(|view| view.id == id);
-        let leader = views.iter().flatten().filter(|view| view.role == Role::Leader).max_by_key(|view| view.term);
-        let Some((own, leader)) = own.zip(leader) else { continue };
+        let Some(leader) = overview(replicas).await.leader().map(|leader| leader.id) else { continue };
+        let raft = async |id| replicas.iter().find(|replica| replica.id == id)?.raft().await.ok();
+        let Some((own, leader)) = raft(id).await.zip(raft(leader).await) else { continue };
         let [applied, committed, purged] =
             [own.log.applied, leader.log.committed, leader.log.purged].map(|entry| entry.map_or(0, |it| it.index));
         if applied < committed {

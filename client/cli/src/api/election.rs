@@ -1,20 +1,25 @@
 //! Determines and summarises how the cluster reacted to the loss of a replica.
 
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
+};
 
 use bazaar_protocol::{
-    api::{Health, Role, frontends::LinkState},
+    ReplicaId,
+    api::{Health, frontends::LinkState},
     status::{
+        events::RaftEvent,
         failover::{Action, Failover, History, Step, UnixMs},
-        raft_view::RaftView,
+        health::Overview,
     },
 };
 use futures::future::join_all;
 use serde::Serialize;
 use tokio::time::sleep;
 
-use super::admin::Replica;
-use crate::output::{exit::Failure, wrapped};
+use super::{admin::Replica, health::overview};
+use crate::output::wrapped;
 
 /// How long to wait for a new leader. An election on slow disks takes a few seconds.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(15);
@@ -30,11 +35,8 @@ pub enum FaultOutcome {
     /// The leader is the same as before the fault.
     SameLeader,
     Failover(Failover),
-    /// Only `left` of the `voters` can still work together.
-    NoMajority {
-        left: usize,
-        voters: usize,
-    },
+    /// Too few voters can still work together.
+    NoMajority(Overview),
     /// A majority is left, but had no leader after `ELECTION_TIMEOUT`.
     NoLeader,
 }
@@ -44,21 +46,19 @@ pub fn now() -> UnixMs {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64() * 1_000.0
 }
 
-/// Waits until the `survivors` of a fault at `since` have a leader, or cannot elect one. `voters` is the number of
-/// voting replicas, in case no survivor reports it.
-pub async fn aftermath(survivors: &[Replica], voters: usize, since: UnixMs) -> FaultOutcome {
+/// Waits until the `replicas` have a leader after a fault at `since`, or cannot elect one.
+pub async fn aftermath(replicas: &[Replica], since: UnixMs) -> FaultOutcome {
     let deadline = Instant::now() + ELECTION_TIMEOUT;
     while Instant::now() < deadline {
-        let healths = join_all(survivors.iter().map(Replica::health)).await;
-        if let Some((left, voters)) = lacks_majority(&healths, voters) {
-            return FaultOutcome::NoMajority { left, voters };
+        let overview = overview(replicas).await;
+        if overview.lacks_quorum() {
+            return FaultOutcome::NoMajority(overview);
         }
-        if let Some(leader) = leader_among(&healths) {
-            let views = join_all(survivors.iter().map(Replica::raft)).await;
-            let has_responded = views.iter().flatten().any(|view| view.id == leader.id);
+        if let Some(leader) = overview.ready_leader() {
+            let events = events(replicas, &overview).await;
             // Event times are rounded down, so an election may seem to precede its cause.
-            match find(leader.term, &views).filter(|failover| failover.elected >= since.floor()) {
-                None if has_responded => return FaultOutcome::SameLeader,
+            match find(leader.term, &events).filter(|failover| failover.elected >= since.floor()) {
+                None if events.contains_key(&leader.id) => return FaultOutcome::SameLeader,
                 Some(failover) if is_complete(&failover, leader) => return FaultOutcome::Failover(failover),
                 // Only the leader's own events show its election, and the last step is recorded slightly late.
                 _ => {}
@@ -76,36 +76,19 @@ fn is_complete(failover: &Failover, leader: &Health) -> bool {
     failover.ready().is_some_and(|ready| is_found || !has_frontend || now() > ready + FRONTEND_TIMEOUT_MS)
 }
 
-/// The ready leader with the highest term.
-pub(super) fn leader_among(healths: &[Result<Health, Failure>]) -> Option<&Health> {
-    let is_leading = |health: &&Health| health.role == Role::Leader && health.ready && !health.isolated;
-    healths.iter().flatten().filter(is_leading).max_by_key(|health| health.term)
-}
-
-/// If the running replicas with these `healths` lack a majority, returns how many can vote, and the total number of
-/// voters. The total is `configured` unless a replica reports it.
-pub(super) fn lacks_majority(healths: &[Result<Health, Failure>], configured: usize) -> Option<(usize, usize)> {
-    // A removed replica may still count itself, so trust the one that has applied the most.
-    let newest =
-        healths.iter().flatten().filter(|health| !health.voters.is_empty()).max_by_key(|health| health.applied);
-    let voters = newest.map_or(configured, |health| health.voters.len());
-    let is_removed = |health: &Health| newest.is_some_and(|it| it.voters.iter().all(|voter| voter.id != health.id));
-    let left = healths.iter().filter(|health| may_vote(health) && !health.as_ref().is_ok_and(is_removed)).count();
-    (left <= voters / 2).then_some((left, voters))
-}
-
-/// Whether a replica with this response can help to elect a leader. One that is slow or has just started still can.
-fn may_vote(health: &Result<Health, Failure>) -> bool {
-    health.as_ref().map_or(true, |health| !health.isolated && !matches!(health.role, Role::Learner | Role::Joining))
+/// Reads the events of those `replicas` that have responded for the `overview`, and belong to its cluster.
+pub(super) async fn events(replicas: &[Replica], overview: &Overview) -> BTreeMap<ReplicaId, Vec<RaftEvent>> {
+    let asked = replicas.iter().filter(|it| overview.health(it.id).is_some_and(|health| !overview.is_foreign(health)));
+    join_all(asked.map(async |it| Some((it.id, it.events().await.ok()?)))).await.into_iter().flatten().collect()
 }
 
 /// The failover that started `term`, from the events of the `replicas` that respond.
 pub async fn failover_to(term: u64, replicas: &[Replica]) -> Option<Failover> {
-    find(term, &join_all(replicas.iter().map(Replica::raft)).await)
+    find(term, &events(replicas, &overview(replicas).await).await)
 }
 
-fn find(term: u64, views: &[Result<RaftView, Failure>]) -> Option<Failover> {
-    Failover::all(&History::of(views.iter().flatten())).into_iter().find(|failover| failover.term == term)
+fn find(term: u64, events: &BTreeMap<ReplicaId, Vec<RaftEvent>>) -> Option<Failover> {
+    Failover::all(&History::of(events)).into_iter().find(|failover| failover.term == term)
 }
 
 /// A step of a failover or a catch-up, as commands print it.

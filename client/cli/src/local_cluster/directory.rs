@@ -7,20 +7,20 @@ use std::{
     io::{self, ErrorKind, Write},
     os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt},
     path::{Path, PathBuf},
-    time::{Duration, SystemTime},
+    time::Duration,
 };
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
-use bazaar_runtime::storage::data_dir::{BOOTSTRAPPED_FILE, CLUSTER_ID_FILE, LOCK, MARKER};
+use bazaar_runtime::{
+    process::location::{CONFIG_NOTE, resolved},
+    storage::data_dir::{BOOTSTRAPPED_FILE, CLUSTER_ID_FILE, LOCK, MARKER},
+};
 use tokio::time::{Instant, sleep};
 
 use super::{names::Name, process::Running};
-use crate::{
-    location::{CONFIG_NOTE, resolved},
-    output::{
-        exit::{CliError, Exit},
-        terminal::print_note,
-    },
+use crate::output::{
+    exit::{CliError, Exit},
+    terminal::print_note,
 };
 
 /// How long to wait for another command that holds the lock. Longer than a process may take to stop.
@@ -101,15 +101,18 @@ impl ClusterDirectory {
     pub(crate) fn clear(&self) -> Result<usize> {
         let mut directories = self.data_directories()?;
         for path in &directories {
-            let is_used = File::open(path.join(LOCK)).is_ok_and(|lock| lock.try_lock().is_err());
-            ensure!(!is_used, "cannot delete {}: a manually started process uses it; stop that first", path.display());
+            ensure!(
+                !is_used(path),
+                "cannot delete {}: a manually started process uses it; stop that first",
+                path.display()
+            );
         }
         directories.extend(Some(self.credentials()).filter(|directory| directory.is_dir()));
         let mut files = Vec::from(
             [CLUSTER_ID_FILE, BOOTSTRAPPED_FILE, FRONTENDS_FILE, TOKEN_FILE, CONFIG_NOTE]
                 .map(|file| self.path.join(file)),
         );
-        for (directory, wanted) in [("log", "log"), ("run", "pid"), ("run", "leader")] {
+        for (directory, wanted) in [("log", "log"), ("run", "pid")] {
             let found = named_after_processes(&self.path.join(directory))?.into_iter();
             files.extend(found.filter(|(_, _, extension)| extension == wanted).map(|(path, ..)| path));
         }
@@ -216,9 +219,14 @@ impl ClusterDirectory {
         Ok(own.map(|process| (process.label.name, process)).collect())
     }
 
+    /// Whether any server runs on this directory, whoever started it. If none does, whatever responds at the configured
+    /// addresses belongs to another cluster.
+    pub(crate) fn is_in_use(&self) -> Result<bool> {
+        Ok(!self.all_running()?.is_empty() || self.data_directories()?.iter().any(|path| is_used(path)))
+    }
+
     /// Writes a new process's pid file and records which configuration file it uses.
     pub(crate) fn note_started(&self, name: Name, pid: u32, config: &Path) -> Result<()> {
-        self.forget_leader(name);
         self.write(&self.pid_file(name), &format!("{pid}\n"))?;
         // Store the configuration path relative to the data directory's parent if possible, so that it stays valid when
         // both are moved together.
@@ -244,31 +252,6 @@ impl ClusterDirectory {
             self.stop(process).await?;
         }
         Ok(running.len())
-    }
-
-    /// The marker file that records that the user took this replica down while it was the leader.
-    fn leader_file(&self, name: Name) -> PathBuf {
-        self.path.join(format!("run/{name}.leader"))
-    }
-
-    /// Records that this replica was the leader when the user killed, stopped or paused it, so that `restart leader`
-    /// and `resume leader` can find it later.
-    ///
-    /// Errors are ignored, because killing a process must also work on a full disk. Without the record, those commands
-    /// ask for the replica's number.
-    pub(crate) fn note_leader(&self, name: Name) {
-        let _ = File::create(self.leader_file(name));
-    }
-
-    /// When the user took this replica down as `leader`. Returns `None` if that has not happened, or if the replica has
-    /// since been restarted or resumed.
-    pub(crate) fn left_as_leader(&self, name: Name) -> Option<SystemTime> {
-        fs::metadata(self.leader_file(name)).and_then(|file| file.modified()).ok()
-    }
-
-    /// Clears the [`Self::note_leader`] marker once the replica is running again.
-    pub(crate) fn forget_leader(&self, name: Name) {
-        let _ = fs::remove_file(self.leader_file(name));
     }
 
     /// Replaces a file atomically.
@@ -302,6 +285,10 @@ impl ClusterDirectory {
         let file = self.path.join(CLUSTER_ID_FILE);
         if self.is_bootstrapped() || file.exists() {
             return Ok(());
+        }
+        // A log without that file means that the servers were started by hand, and `bazaar init` chose the id.
+        if self.data_directories()?.iter().any(|directory| directory.join("raft").exists()) {
+            return self.note_ready(1);
         }
         self.write(&file, &format!("bazaar-{:016x}\n", rand::random::<u64>()))
     }
@@ -350,6 +337,11 @@ impl ClusterDirectory {
         }
         Ok(arguments)
     }
+}
+
+/// Whether a server has locked this data directory.
+fn is_used(directory: &Path) -> bool {
+    File::open(directory.join(LOCK)).is_ok_and(|lock| lock.try_lock_shared().is_err())
 }
 
 /// The error for a cluster file that cannot be read or written. The usual cause is that another user started the

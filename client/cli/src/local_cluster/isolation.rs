@@ -7,8 +7,8 @@
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
-use bazaar_protocol::{ReplicaId, api::Health};
-use futures::future::{join_all, try_join_all};
+use bazaar_protocol::api::Health;
+use futures::future::try_join_all;
 use tokio::time::{Instant, sleep};
 
 use super::{LocalCluster, Name, Outcome, PAUSE, Running};
@@ -55,7 +55,7 @@ impl LocalCluster {
 
     /// Reconnects all isolated replicas.
     pub(crate) async fn heal(&self) -> Result<Outcome> {
-        let returned = self.isolated().await?;
+        let returned = self.overview().await?.healths().filter(|it| it.isolated).map(|it| it.id).collect();
         let at = election::now();
         let running = self.directory.all_running()?;
         let replicas = running.values().filter(|process| matches!(process.label.name, Name::Replica(_)));
@@ -87,13 +87,6 @@ impl LocalCluster {
         process.heal()?;
         self.wait_for(process, |health| !health.isolated).await?;
         Ok(Some(format!("reconnected {name}")))
-    }
-
-    /// The replicas that report being isolated.
-    pub(crate) async fn isolated(&self) -> Result<Vec<ReplicaId>> {
-        let replicas = self.responsive_replicas()?;
-        let healths = join_all(replicas.iter().map(|replica| replica.health())).await;
-        Ok(healths.into_iter().flatten().filter(|health| health.isolated).map(|health| health.id).collect())
     }
 
     /// The health of a replica; `None` if it does not respond.

@@ -17,7 +17,8 @@
 //!
 //! # Invariants
 //!
-//! - Only a process with our label gets a signal. The label is read again just before each signal.
+//! - A process that responds is running, whoever started it. But only one with our label gets a signal, and the label
+//!   is read again just before each signal.
 //! - A command holds the directory's lock while it starts or stops processes, but not while it waits for them to become
 //!   ready. Killing and pausing need no lock.
 //! - Replicas get `--bootstrap` only until the cluster has been ready once. Later, a replica with an empty directory
@@ -25,10 +26,9 @@
 //!
 //! # An example
 //!
-//! `bazaar cluster kill leader` lists the processes whose labels match this data directory, and asks the replicas among
-//! them for the leader. Say that is replica 3. The command records this, sends SIGKILL, and waits until the process has
-//! exited. The other replicas elect a new leader. `bazaar cluster restart leader` then finds the record, and so starts
-//! replica 3 again and leaves the new leader alone.
+//! `bazaar cluster kill leader` asks the replicas for the leader. Say that is replica 3. The command finds the process
+//! with that label, sends SIGKILL, and waits until it has exited. The other replicas elect a new leader. `bazaar cluster
+//! restart leader` then sees that replica 3 is down, and so starts it and leaves the new leader alone.
 //!
 //! Start at [`LocalCluster::act`].
 
@@ -47,10 +47,19 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context as _, Result, bail};
-use bazaar_protocol::{ReplicaId, api::Role, config::ClusterConfig, status::failover::UnixMs};
+use anyhow::{Context as _, Result, bail, ensure};
+use bazaar_protocol::{
+    ReplicaId,
+    api::Role,
+    config::ClusterConfig,
+    status::{
+        failover::UnixMs,
+        health::{Absence, Overview},
+    },
+};
+use bazaar_runtime::process::location::{config_of, implied_data, resolved};
 use clap::Args;
-use futures::future::{join_all, select_ok};
+use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
 use self::credentials::Credentials;
@@ -59,17 +68,16 @@ pub(crate) use self::{
     directory::ClusterDirectory,
     names::{FRONTENDS_MAX, Listener, TARGETS, processes},
     process::Running,
-    readiness::is_joining,
     servers::{Server, did_not_start},
 };
 use crate::{
     api::{
         access::{AccessArgs, tls_of},
         admin::{Replica, configured},
-        election::{self, FaultOutcome},
+        election,
+        health::{first_leader, overview},
     },
     context::{Context, reachable},
-    location::{config_of, implied_data, resolved},
     output::{
         counted,
         exit::{CliError, Exit},
@@ -197,31 +205,35 @@ impl LocalCluster {
         &self.directory.path
     }
 
-    /// Whether a process is running and not paused.
-    pub fn runs(&self, name: Name) -> Result<bool> {
-        Ok(self.directory.running(name)?.is_some_and(|process| process.is_paused().is_ok_and(|paused| !paused)))
+    /// Finds the local cluster that runs with this command's configuration, for a command without `--data`. From then
+    /// on, hints name its data directory if necessary.
+    pub(crate) fn find(context: &Context) -> Option<Self> {
+        let implied = resolved(&implied_data(&context.config_path()));
+        let directory = ClusterDirectory::at(&running_data(context).unwrap_or_else(|| implied.clone()));
+        if directory.path != implied {
+            hint::name_data(&directory.path);
+        }
+        directory.is_in_use().ok()?.then(|| Self { context: context.clone(), directory })
     }
 
-    /// Returns a message for each of these replicas that is paused or stopped, with the command that brings it back.
-    /// Paused replicas come first, because `bazaar cluster start` fails until they are resumed.
-    fn not_running(&self, replicas: impl Iterator<Item = ReplicaId>) -> Result<Vec<String>> {
-        let mut paused = Vec::new();
-        let mut stopped = Vec::new();
-        for name in replicas.map(Name::Replica) {
-            match self.directory.running(name)? {
-                None => {
-                    let data = self.data().display();
-                    stopped.push(format!(
-                        "{name} is not running in {data} (--data); start it with: {}",
-                        hint::command("cluster start")
-                    ));
-                }
-                Some(process) if process.is_paused().unwrap_or_default() => paused.push(self.paused(name)),
-                Some(_) => {}
-            }
+    /// Whether `bazaar cluster` has started this process, and so may signal it.
+    pub fn controls(&self, name: Name) -> bool {
+        self.directory.running(name).is_ok_and(|process| process.is_some())
+    }
+
+    /// Whether this is one of our processes, and is paused.
+    pub(crate) fn is_paused(&self, name: Name) -> bool {
+        self.directory.running(name).ok().flatten().is_some_and(|process| process.is_paused().unwrap_or(false))
+    }
+
+    /// Fails if the user has started this process by hand, so that we must not signal it.
+    pub(crate) async fn must_not_run_by_hand(&self, name: Name) -> Result<()> {
+        if self.runs_by_hand(name).await {
+            bail!(
+                "{name} is running, but 'bazaar cluster' did not start it and will not signal it; stop it where it was started"
+            );
         }
-        paused.append(&mut stopped);
-        Ok(paused)
+        Ok(())
     }
 
     /// Stops all processes and returns the count. The caller must hold the lock.
@@ -234,12 +246,15 @@ impl LocalCluster {
         format!("{name} is paused; resume it with: {}", command_line(Verb::Resume, name))
     }
 
-    /// Fails unless each of these replicas is running in this data directory and is not paused.
-    pub fn must_run_all(&self, replicas: &[Replica]) -> Result<()> {
-        match self.not_running(replicas.iter().map(|replica| replica.id))?.into_iter().next() {
-            Some(reason) => bail!(CliError::new(Exit::Unavailable, reason)),
-            None => Ok(()),
+    /// Fails unless each of these replicas is one of our processes, and is not paused.
+    pub async fn must_run_all(&self, replicas: &[Replica]) -> Result<()> {
+        for name in replicas.iter().map(|replica| Name::Replica(replica.id)) {
+            self.must_not_run_by_hand(name).await?;
+            ensure!(!self.is_paused(name), CliError::new(Exit::Unavailable, self.paused(name)));
+            let why = format!("{name} is not running in {} (--data)", self.data().display());
+            ensure!(self.controls(name), CliError::new(Exit::Unavailable, why));
         }
+        Ok(())
     }
 
     /// Resolves a target to a process name. For `leader`, queries the replicas.
@@ -252,98 +267,65 @@ impl LocalCluster {
 
     /// Resolves the target of a command such as `kill leader`.
     ///
-    /// Usually `leader` is the current leader. But `resume leader` and `restart leader` mean the replica that the user
-    /// last paused, killed or stopped as `leader`, although another one has been elected since.
+    /// Usually `leader` is the current leader. But while a voter is down or paused, `resume leader` and `restart leader`
+    /// mean that one: it may have been the leader, and restarting its successor could cost the cluster its majority.
     pub(crate) async fn resolve_for(&self, verb: Verb, target: Target) -> Result<Name> {
-        if let Target::Process(name) = target {
-            return Ok(name);
-        }
-        if verb == Verb::Isolate {
-            return self.resolve(target).await;
-        }
-        if matches!(verb, Verb::Kill | Verb::Pause | Verb::Stop) {
-            let name = self.resolve(target).await?;
-            self.directory.note_leader(name);
-            return Ok(name);
-        }
-        // The replicas that are down, each with the verb that brings it back.
-        let mut away = Vec::new();
-        for name in self.context.cluster()?.replicas.iter().map(|replica| Name::Replica(replica.id)) {
-            match self.directory.running(name)? {
-                None => away.push((name, Verb::Restart)),
-                Some(process) if process.is_paused()? => away.push((name, Verb::Resume)),
-                Some(_) => {}
+        if target == Target::Leader && matches!(verb, Verb::Resume | Verb::Restart) {
+            let overview = self.connected()?.overview().await?;
+            let absent = overview.voters().iter().filter_map(|&id| Some((id, overview.absence(id)?)));
+            // Among several, prefer one that needs this verb, and then the highest id.
+            let needs_verb = |why: &Absence| (*why == Absence::Paused) == (verb == Verb::Resume);
+            if let Some((id, _)) = absent.max_by_key(|&(id, why)| (needs_verb(why), id)) {
+                return Ok(Name::Replica(id));
             }
-        }
-        // Prefer a former leader that this verb brings back, and among those the one that was taken down last.
-        let former_leaders =
-            away.iter().filter_map(|&(name, undo)| Some((undo == verb, self.directory.left_as_leader(name)?, name)));
-        if let Some((_, _, name)) = former_leaders.max() {
-            return Ok(name);
-        }
-        // A replica is down for another reason, and may have crashed as the leader. Do not guess: restarting the
-        // current leader instead could cost the cluster its majority.
-        if let Some(&(name, undo)) = away.first() {
-            let why = format!(
-                "{name} is stopped or paused, so 'leader' could mean it or the current leader; specify a replica, for example: {}",
-                command_line(undo, name)
-            );
-            bail!(CliError::new(Exit::Usage, why));
         }
         self.resolve(target).await
     }
 
     /// Returns the id of the leader among this cluster's replicas. Waits up to [`LEADER_TIMEOUT`] for an election.
     pub(crate) async fn leader(&self) -> Result<ReplicaId> {
-        self.context.printer.wait_for("a leader", self.poll_for_leader()).await
-    }
-
-    async fn poll_for_leader(&self) -> Result<ReplicaId> {
-        let running = self.directory.all_running()?;
-        let replicas: Vec<Replica> = running.values().filter_map(|process| self.client_of(process)).collect();
-        let deadline = Instant::now() + LEADER_TIMEOUT;
-        while !replicas.is_empty() && Instant::now() < deadline {
-            // Query all replicas concurrently and take the first leader, because a request to a paused one hangs until
-            // it times out.
-            let requests = replicas.iter().map(|replica| {
-                Box::pin(async move {
-                    replica
-                        .health()
-                        .await
-                        .ok()
-                        .filter(|health| health.role == Role::Leader && health.ready && !health.isolated)
-                        .ok_or(())
-                })
-            });
-            if let Ok((leader, _)) = select_ok(requests).await {
-                return Ok(leader.id);
+        let replicas = self.replicas()?;
+        let polling = async {
+            let deadline = Instant::now() + LEADER_TIMEOUT;
+            loop {
+                match first_leader(&replicas).await {
+                    Ok(leader) => return Ok(leader.id),
+                    Err(_) if !replicas.is_empty() && Instant::now() < deadline => sleep(PAUSE).await,
+                    Err(why) => bail!(CliError::new(Exit::Unavailable, why)),
+                }
             }
-            sleep(PAUSE).await;
+        };
+        self.context.printer.wait_for("a leader", polling).await
+    }
+
+    /// Clients for all replicas, running or not. There are none while the whole cluster is stopped, because another
+    /// cluster may then use its addresses.
+    pub(crate) fn replicas(&self) -> Result<Vec<Replica>> {
+        if !self.directory.is_in_use()? {
+            return Ok(Vec::new());
         }
-        bail!(unavailable("there is no leader"))
+        let mut replicas: Vec<_> = self.directory.all_running()?.values().filter_map(|it| self.client_of(it)).collect();
+        replicas.extend(Replica::all(&self.context.cluster()?, self.context.frontend.caller()));
+        // The sort is stable, so a running process takes precedence over its entry in the configuration.
+        replicas.sort_by_key(|replica| replica.id);
+        replicas.dedup_by_key(|replica| replica.id);
+        Ok(replicas)
     }
 
-    /// Waits for the replicas to react to the loss of `victim` at `since` and returns the outcome.
-    pub(crate) async fn aftermath(&self, victim: Name, since: UnixMs) -> Result<FaultOutcome> {
-        let mut survivors = self.responsive_replicas()?;
-        survivors.retain(|replica| Name::Replica(replica.id) != victim);
-        Ok(election::aftermath(&survivors, self.context.cluster()?.replicas.len(), since).await)
-    }
-
-    /// Clients for the replicas that are running and not paused.
-    pub(crate) fn responsive_replicas(&self) -> Result<Vec<Replica>> {
-        let mut running = self.directory.all_running()?;
-        running.retain(|_, process| process.is_paused().is_ok_and(|is_paused| !is_paused));
-        Ok(running.values().filter_map(|process| self.client_of(process)).collect())
+    /// Asks the replicas who leads and who votes.
+    pub(crate) async fn overview(&self) -> Result<Overview> {
+        Ok(overview(&self.replicas()?).await)
     }
 
     /// Makes every responsive replica replace its log with a snapshot, so that it does not matter which one leads
     /// later. Returns a message for the user.
     pub(crate) async fn compact(&self) -> Result<String> {
-        let replicas = self.responsive_replicas()?;
+        let mut replicas = self.replicas()?;
+        let overview = overview(&replicas).await;
+        replicas.retain(|replica| !matches!(overview.absence(replica.id), Some(Absence::Down(_) | Absence::Paused)));
         let compactions = replicas.iter().map(async |replica| {
             let name = Name::Replica(replica.id);
-            if replica.health().await.is_ok_and(|health| health.role == Role::Joining) {
+            if overview.health(replica.id).is_some_and(|health| health.role == Role::Joining) {
                 return Ok(format!("{name} has no log; nothing changed"));
             }
             match replica.compact().await {
@@ -357,7 +339,7 @@ impl LocalCluster {
         }
         let lines = results.into_iter().collect::<Result<Vec<_>, _>>()?;
         if lines.is_empty() {
-            bail!(unavailable("all replicas are stopped or paused"));
+            bail!(CliError::new(Exit::Unavailable, "all replicas are stopped or paused"));
         }
         Ok(lines.join("\n"))
     }
@@ -367,7 +349,9 @@ impl LocalCluster {
     fn client_of(&self, process: &Running) -> Option<Replica> {
         let Name::Replica(id) = process.label.name else { return None };
         let config = ClusterConfig::parse(&process.label.config_text).ok()?;
-        Some(Replica::new(config.replica(id).ok()?, self.context.frontend.caller()))
+        let mut client = Replica::new(config.replica(id).ok()?, self.context.frontend.caller());
+        client.is_paused = process.is_paused().unwrap_or(false);
+        Some(client)
     }
 
     /// Kills, pauses, resumes, stops, restarts or isolates the process `name`, or heals all replicas. Waits until that
@@ -378,6 +362,7 @@ impl LocalCluster {
         let process = self.directory.running(name)?;
         if process.is_none() {
             must_be_configured(name, &self.context.cluster()?, self.directory.frontends())?;
+            self.must_not_run_by_hand(name).await?;
         }
         let at = election::now();
         let mut has_returned = verb == Verb::Restart;
@@ -415,7 +400,6 @@ impl LocalCluster {
             }
             (Verb::Resume, Some(process)) if process.is_paused()? => {
                 process.resume().await?;
-                self.directory.forget_leader(name);
                 has_returned = true;
                 Ok(format!("resumed {name} (pid {})", process.pid))
             }
@@ -443,7 +427,7 @@ impl LocalCluster {
         }
         server.launch(&self.directory).await?;
         drop(lock);
-        self.wait_ready(&[name], &config).await
+        self.wait_ready(name, &config).await
     }
 
     /// Checks that these processes could start with the current configuration, and returns them ready to be launched.
@@ -464,27 +448,32 @@ impl LocalCluster {
         Server::check_all(names, config, &file, Some(&self.directory)).await
     }
 
-    /// The URL of a process's listener, such as `public` or `admin`. For a running process, this is the address with
-    /// which it was started, even if the configuration has changed since.
-    pub(crate) async fn url_of(&self, name: Name, listener: &str, config: &ClusterConfig) -> Result<String> {
-        let mut listeners = self.directory.running(name)?.map(|process| process.label.listeners).unwrap_or_default();
-        if listeners.is_empty() {
-            listeners = self.check(&[name], config).await?.remove(0).listeners;
-        }
+    /// Finds a process's listener, such as `public` or `admin`. A running process has the address with which it was
+    /// started, even if the configuration has changed since.
+    async fn listener_of(&self, name: Name, listener: &str, config: &ClusterConfig) -> Result<Listener> {
+        let listeners = match self.directory.running(name)? {
+            Some(process) => process.label.listeners,
+            None => self.check(&[name], config).await?.remove(0).listeners,
+        };
         let found = listeners.into_iter().find(|found| found.name == listener);
-        let address = found.with_context(|| format!("{name} has no {listener} listener"))?.address;
-        // Replace a wildcard IP address with loopback. A host name does not parse as an IP address, and stays as it is.
-        let address = address.to_string().parse().map_or(address, |ip| reachable(ip).into());
-        Ok(self.context.frontend.caller().url(address, ""))
+        found.with_context(|| format!("{name} has no {listener} listener"))
     }
-}
 
-/// The error for a cluster that cannot work for the reason `why`. A restart ends every fault that a user can inject.
-fn unavailable(why: &str) -> CliError {
-    CliError::new(
-        Exit::Unavailable,
-        format!("{why}; bring all processes back with: {}", hint::command("cluster restart")),
-    )
+    /// The URL at which this machine reaches a listener.
+    fn url_of(&self, Listener { address, .. }: &Listener) -> String {
+        // Replace a wildcard IP address with loopback. A host name does not parse as an IP address, and stays as it is.
+        let address = address.to_string().parse().map_or(address.clone(), |ip| reachable(ip).into());
+        self.context.frontend.caller().url(address, "")
+    }
+
+    /// The public URLs of all frontends, running or not.
+    pub(crate) async fn frontend_urls(&self, config: &ClusterConfig) -> Result<Vec<String>> {
+        let mut urls = Vec::new();
+        for number in 1..=self.directory.frontends() {
+            urls.push(self.url_of(&self.listener_of(Name::Frontend(number), "public", config).await?));
+        }
+        Ok(urls)
+    }
 }
 
 /// Fails with a usage error if the cluster has no process with this name.
@@ -520,20 +509,6 @@ pub(crate) fn running_data(context: &Context) -> Option<PathBuf> {
     let config = resolved(&context.config_path());
     let mut labels = Running::all().ok()?.into_iter().map(|process| process.label);
     Some(labels.find(|label| resolved(&label.config) == config)?.data)
-}
-
-/// Whether `name` is a paused process of a local cluster that uses this command's configuration file.
-pub(crate) fn is_paused(context: &Context, name: Name) -> bool {
-    let process = running_data(context).and_then(|data| ClusterDirectory::at(&data).running(name).ok()?);
-    process.is_some_and(|process| process.is_paused().unwrap_or(false))
-}
-
-/// Makes hints such as `bazaar cluster stop` include the running cluster's data directory, if that is not the default
-/// one. This is for commands without a `--data` flag to select a cluster.
-pub(crate) fn hint_at_running_cluster(context: &Context) {
-    if let Some(data) = running_data(context).filter(|data| *data != resolved(&implied_data(&context.config_path()))) {
-        hint::name_data(&data);
-    }
 }
 
 /// Finds the credentials of the local cluster, if it was started with `--secure`. This is for commands that have no

@@ -9,6 +9,7 @@ use std::{
 };
 
 use anyhow::{Context as _, Result};
+use bazaar_runtime::process::start::LABEL_VARIABLE;
 use rustix::{
     io::Errno,
     process::{Pid, Signal, kill_process},
@@ -22,8 +23,6 @@ use crate::{
     system::{ProcessState, process_ids, process_state, variable_of_group_leader},
 };
 
-/// The environment variable with the [`Label`] as JSON.
-pub(super) const LABEL_VARIABLE: &str = "BAZAAR_PROCESS";
 /// How long a process may take to exit or to pause.
 const SIGNAL_TIMEOUT: Duration = Duration::from_secs(20);
 const PAUSE: Duration = Duration::from_millis(5);

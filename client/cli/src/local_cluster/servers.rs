@@ -12,7 +12,7 @@ use std::{
 
 use anyhow::{Context as _, Result, bail, ensure};
 use bazaar_protocol::config::ClusterConfig;
-use bazaar_runtime::process::start::read_config_file;
+use bazaar_runtime::process::start::{LABEL_VARIABLE, read_config_file};
 use futures::future::try_join_all;
 use tokio::{
     process::Command,
@@ -24,7 +24,7 @@ use super::{
     credentials::Credentials,
     directory::ClusterDirectory,
     names::{Listener, Name, conflict},
-    process::{LABEL_VARIABLE, Label, Running},
+    process::{Label, Running},
 };
 use crate::{
     local_cluster::binaries::{BOOTSTRAP_VARIABLE, first_error, other_version, path_of, run},
@@ -99,9 +99,7 @@ impl Server {
             if error.kind() != ErrorKind::AddrInUse {
                 bail!("{listener} cannot use {address}: {error}; change the address in {file}");
             }
-            let mut users = Running::all()?;
-            let overlaps = |used: &Listener| used.is_reached_at(address) || listener.is_reached_at(&used.address);
-            users.retain(|user| shares_namespace(user.pid, "net") && user.label.listeners.iter().any(overlaps));
+            let users = users_of(listener)?;
             // The port may be used by the running process that this server replaces. A restart stops that process
             // first.
             if users.iter().any(|user| user.label.data == directory.path && user.label.name == self.name) {
@@ -187,6 +185,14 @@ impl Server {
         }
         found
     }
+}
+
+/// The processes of all local clusters that listen at the address of `listener`.
+pub(super) fn users_of(listener: &Listener) -> Result<Vec<Running>> {
+    let mut users = Running::all()?;
+    let overlaps = |used: &Listener| used.is_reached_at(&listener.address) || listener.is_reached_at(&used.address);
+    users.retain(|user| shares_namespace(user.pid, "net") && user.label.listeners.iter().any(overlaps));
+    Ok(users)
 }
 
 /// The error message for a process that exited right after starting. It quotes the last line of the process's log.

@@ -11,7 +11,7 @@
 //! ```
 //!
 //! `bazaar cluster` controls only a local cluster. If systemd, Compose or Kubernetes runs the processes, it would start
-//! a second cluster beside them. So hints on starting and stopping use `control`, which then points to the guide.
+//! a second cluster beside them. So hints on starting and stopping ask `is_local`, and otherwise point to the guide.
 //!
 //! Messages are never rewritten, so text from a server or the user is printed verbatim.
 
@@ -23,9 +23,8 @@ use std::{
 
 use bazaar_protocol::ReplicaId;
 use bazaar_protocol::text::{command_parts, shell_word};
+use bazaar_runtime::process::location::resolved;
 use bazaar_shop::Listing;
-
-use crate::location::resolved;
 
 const NAME: &str = "bazaar";
 /// How to start and stop processes that `bazaar cluster` does not control.
@@ -57,12 +56,6 @@ pub(crate) fn note_installed(is_installed: bool) {
 /// Whether `bazaar cluster` can start and stop the processes of the user's cluster.
 pub(crate) fn is_local() -> bool {
     DATA.get().is_some() || IS_INSTALLED.get() != Some(&true)
-}
-
-/// Says how to start or stop processes: with this `bazaar cluster` command if it would work, otherwise by following the
-/// guide.
-pub(crate) fn control(local: impl fmt::Display) -> String {
-    if is_local() { format!("with: {local}") } else { BY_THE_GUIDE.into() }
 }
 
 /// Adds `--config` with this file to all commands that are built from now on. Only the first call has an effect.

@@ -135,6 +135,12 @@ impl Health {
         }
     }
 
+    /// Whether the replica claims to lead and to accept trades. An isolated leader stays ready for a moment, but cannot
+    /// commit unless it is the only voter.
+    pub fn accepts_trades(&self) -> bool {
+        self.role == Role::Leader && self.ready && (!self.isolated || self.voters.len() == 1)
+    }
+
     /// Whether the replica has a new data directory and is waiting for an operator to add it to a cluster.
     pub fn has_no_data(&self) -> bool {
         self.role == Role::Joining && self.problems.is_empty()

@@ -6,7 +6,7 @@ use crate::{LogPosition, status::raft_view::RecordedLog};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// An event in a replica's `GET /admin/raft`, and a line in its event file.
+/// An event in a replica's `GET /admin/events`, and a line in its event file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[schema(as = Event)]
 pub struct RaftEvent {

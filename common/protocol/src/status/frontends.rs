@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use super::health::{FrontendReport, Process, ReplicaReport, healths, newest_leader, unreliable};
+use super::health::{FrontendReport, Overview, Process, unreliable};
 use crate::api::{
     Health,
     frontends::{FrontendLink, LinkState},
@@ -15,15 +15,16 @@ const CONNECT_MS_MAX: u64 = 2_500;
 
 /// Returns all running or failed frontends, sorted by address. Frontends that shut down gracefully are omitted.
 /// `at_catalog` is the catalog's list of frontends, or `None` if the catalog did not respond.
-pub fn find(reports: &[ReplicaReport], at_catalog: Option<&[FrontendStatus]>) -> Vec<FrontendReport> {
-    let leader = newest_leader(reports);
-    let mut observers: Vec<&Health> = healths(reports).collect();
+pub fn find(overview: &Overview, at_catalog: Option<&[FrontendStatus]>) -> Vec<FrontendReport> {
+    let leader = overview.leader();
+    let mut observers: Vec<&Health> = overview.healths().collect();
     if let Some(leader) = leader {
         // Trust only the leader and the reliable voters. A partitioned follower would blame all frontends, and
         // frontends send nothing to non-voters.
         let faulty = unreliable(&observers, leader);
-        let votes = |health: &Health| leader.voters.iter().any(|voter| voter.id == health.id);
-        observers.retain(|health| health.id == leader.id || (votes(health) && !faulty.contains_key(&health.id)));
+        observers.retain(|health| {
+            health.id == leader.id || (overview.voters().contains(&health.id) && !faulty.contains_key(&health.id))
+        });
     }
     let addresses: BTreeSet<&str> =
         observers.iter().flat_map(|health| &health.frontends).map(|link| link.address.as_str()).collect();
@@ -119,11 +120,11 @@ mod tests {
     use super::{LinkState::*, *};
     use crate::{
         api::{Role, ServiceAddress},
-        status::health::assess,
+        status::health::{ReplicaReport, assess},
     };
 
     /// Replica 3 leads, and all hosts are 100 ms apart. Each replica sees the frontend `a:1` in the given state.
-    fn reports(states: [Option<LinkState>; 3], change: impl Fn(&mut Health)) -> Vec<ReplicaReport> {
+    fn reports(states: [Option<LinkState>; 3], change: impl Fn(&mut Health)) -> Overview {
         let link = |state| FrontendLink { address: "a:1".into(), state, known_ms: 9_000, round_trip_ms: Some(100.0) };
         let reports = (1..).zip(states).map(|(id, state)| {
             let mut health = Health {
@@ -138,7 +139,7 @@ mod tests {
             change(&mut health);
             ReplicaReport { id, health: Ok(health), leads_for: None }
         });
-        reports.collect()
+        Overview::new(reports.collect())
     }
 
     #[test]

@@ -9,8 +9,7 @@ use utoipa::ToSchema;
 
 use crate::{
     LogPosition, ReplicaId,
-    api::{DigestView, MemberView, Role},
-    status::events::RaftEvent,
+    api::{MemberView, Role},
 };
 
 /// A replica's local view of its Raft state.
@@ -49,16 +48,34 @@ pub struct RaftView {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub catalog_exposed: Option<u64>,
     pub disk: DiskView,
-    /// The digest over all orders.
-    pub digest: DigestView,
-    /// The newest events, oldest first.
-    pub events: Vec<RaftEvent>,
+    pub digest: StateDigest,
+    /// The few newest events, oldest first. `GET /admin/events` has all of them, with their details.
+    pub events: Vec<BriefEvent>,
+}
+
+/// The digest over all orders of a replica.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct StateDigest {
+    /// The number of the last order.
+    pub number: u64,
+    /// The digest in hexadecimal.
+    pub digest: String,
+}
+
+/// An event that fits on one line.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct BriefEvent {
+    /// Milliseconds since the Unix epoch.
+    pub unix_ms: u64,
+    /// The replica's term at that time.
+    pub term: u64,
+    /// The description. It ends with `...` if it was shortened.
+    pub what: String,
 }
 
 /// The replica's vote in its term.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct VoteView {
-    pub term: u64,
     #[serde(rename = "for")]
     #[schema(value_type = u64)]
     pub candidate: ReplicaId,
@@ -82,12 +99,12 @@ pub struct LogView {
     pub applied: Option<LogPosition>,
     #[schema(required)]
     pub purged: Option<LogPosition>,
-    /// The first entry of each term in the log, oldest first. If that entry is purged, the first retained one.
+    /// The first retained entry of each of the newest terms, oldest first.
     pub terms: Vec<LogPosition>,
 }
 
 impl LogView {
-    /// The entry at an index; `None` if it is purged, or if the log ends before it.
+    /// The entry at an index; `None` if it is older than `terms`, or if the log ends before it.
     pub fn entry(&self, index: u64) -> Option<LogPosition> {
         let term = self.terms.iter().rfind(|first| first.index <= index)?.term;
         if Some(index) <= self.last { Some(LogPosition { term, index }) } else { None }
@@ -104,7 +121,7 @@ impl LogView {
             return if entry.term < committed.term { Some(EntryState::Conflicting) } else { None };
         }
         // Index and term identify an entry (Log Matching, Raft paper, section 5.3).
-        match (self.entry(entry.index), self.purged) {
+        match (self.entry(entry.index), self.purged.filter(|purged| entry.index <= purged.index)) {
             (Some(own), _) if own.term == entry.term => Some(EntryState::Committed),
             (Some(_), _) => Some(EntryState::Conflicting),
             // This log has purged the index, so only the last purged entry can decide. If it has the same term, one
@@ -126,7 +143,7 @@ pub struct RecordedLog {
     /// The last entry that the replica knew to be committed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub committed: Option<LogPosition>,
-    /// The last purged entry. Absent if there was none, or if `terms` does not go back that far.
+    /// The last purged entry. Absent if there was none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub purged: Option<LogPosition>,
     /// The first retained entry of each of the newest terms, oldest first.
@@ -138,17 +155,9 @@ pub struct RecordedLog {
 }
 
 impl RecordedLog {
-    /// A replica keeps a thousand events, so each one describes only this many terms.
-    const TERMS_MAX: usize = 6;
-
     /// Records the end of `log`, and how much of it the followers have.
     pub fn new(log: LogView, matched: BTreeMap<ReplicaId, u64>) -> Self {
-        let LogView { last, committed, mut purged, mut terms, .. } = log;
-        if terms.len() > Self::TERMS_MAX {
-            terms.drain(..terms.len() - Self::TERMS_MAX);
-            // The omitted entries must not be mistaken for purged ones.
-            purged = None;
-        }
+        let LogView { last, committed, purged, terms, .. } = log;
         Self { last, committed, purged, terms, matched }
     }
 
@@ -212,7 +221,6 @@ pub struct MembershipView {
 pub struct FollowerView {
     #[schema(value_type = u64, minimum = 1)]
     pub id: ReplicaId,
-    pub incarnation: u64,
     /// Index of the last log entry that the follower is known to have.
     #[schema(required)]
     pub matched: Option<u64>,
@@ -363,7 +371,7 @@ mod tests {
     #[test]
     fn a_record_of_many_terms_claims_nothing_about_the_oldest() {
         assert_eq!(RecordedLog::new(leader(), BTreeMap::new()).view(), leader());
-        let log = LogView { terms: (5..=12).map(|at| LogPosition { term: at, index: at }).collect(), ..leader() };
+        let log = LogView { terms: (7..=12).map(|at| LogPosition { term: at, index: at }).collect(), ..leader() };
         let recorded = RecordedLog::new(log, BTreeMap::new()).view();
         assert_eq!(
             [5, 7].map(|it| EntryState::of(at(it, it), [&recorded])),

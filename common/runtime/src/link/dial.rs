@@ -1,8 +1,9 @@
 //! Opens links.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use bazaar_protocol::internal::Protocol;
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::{FRAME_BYTES_MAX, Hello, Link, handshake, isolation::Cut};
@@ -38,8 +39,10 @@ pub struct Dialer {
     opened_at: Option<Instant>,
     /// When the current run of failures started, or `None` if the last attempt did not fail.
     failing_since: Option<Instant>,
-    has_logged_failure: bool,
 }
+
+/// The addresses whose failure is in the log. All dialers share them, because a process has several links to one peer.
+static UNREACHABLE: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
 
 impl Dialer {
     /// Creates a dialer that connects process `from` to process `to` at `address` (`host:port`).
@@ -53,7 +56,6 @@ impl Dialer {
             pause: PAUSE_MIN,
             opened_at: None,
             failing_since: None,
-            has_logged_failure: false,
         }
     }
 
@@ -75,16 +77,14 @@ impl Dialer {
         self.opened_at = result.is_ok().then(Instant::now);
         match &result {
             Ok(_) => {
-                if self.has_logged_failure {
+                if UNREACHABLE.lock().remove(&self.address) {
                     tracing::info!(address = self.address, "connected to {}", self.to);
                 }
                 self.failing_since = None;
-                self.has_logged_failure = false;
             }
             Err(error) => {
                 let since = *self.failing_since.get_or_insert_with(Instant::now);
-                if !self.has_logged_failure && since.elapsed() >= QUIET_FAILURES_MAX {
-                    self.has_logged_failure = true;
+                if since.elapsed() >= QUIET_FAILURES_MAX && UNREACHABLE.lock().insert(self.address.clone()) {
                     tracing::warn!(address = self.address, %error, "cannot connect to {}; retrying", self.to);
                 }
             }

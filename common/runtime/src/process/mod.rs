@@ -16,10 +16,11 @@
 //! requests, the code returns, and `main_with` flushes the log and exits with code 0. Had the code returned an error,
 //! `main_with` would print it on one line and exit with code 1.
 //!
-//! [`output`] writes to stdout, for the servers and for the CLI.
+//! [`location`] finds the configuration and the data, and [`output`] writes to stdout, for the servers and for the CLI.
 
 pub(crate) mod check;
 pub mod clock;
+pub mod location;
 pub(crate) mod offload;
 pub mod open_files;
 pub mod output;

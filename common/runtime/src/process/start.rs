@@ -26,7 +26,7 @@ use tracing_subscriber::{Layer, filter::Targets, layer::SubscriberExt, util::Sub
 
 use crate::{
     process::{
-        open_files,
+        location, open_files,
         output::{self, print_error},
     },
     security::{
@@ -41,8 +41,11 @@ use crate::{
     },
 };
 
-/// The Raft library logs harmless warnings, for example about each message to a replica that is down.
-const LOG_FILTER_DEFAULT: &str = "info,openraft=error";
+/// The Raft library logs harmless warnings, for example about each message to a replica that is down. With `debug`, the
+/// HTTP libraries would log every connection attempt, and bury our own lines.
+const LOG_FILTER_DEFAULT: &str = "info,openraft=error,hyper=error,reqwest=error,rustls=error";
+/// The environment variable with which `bazaar cluster` labels the servers that it starts.
+pub const LABEL_VARIABLE: &str = "BAZAAR_PROCESS";
 /// A process whose open file limit allows fewer connections does not start.
 const CONNECTIONS_MIN: u64 = 128;
 /// How long a process waits on exit for blocking work, such as name lookups.
@@ -62,8 +65,9 @@ pub struct Replaced {
 /// The arguments that all processes share.
 #[derive(Debug, Clone, Args)]
 pub struct CommonArgs {
-    /// Cluster configuration file.
-    #[arg(long, env = "BAZAAR_CONFIG", default_value = "config/cluster.toml", value_name = "FILE")]
+    /// Cluster configuration file [default: config/cluster.toml in the checkout, or /etc/bazaar/cluster.toml].
+    #[arg(long, env = "BAZAAR_CONFIG", value_name = "FILE")]
+    #[arg(default_value_os_t = location::nearest_config(false), hide_default_value = true)]
     pub config: PathBuf,
     /// Log format (logs go to stderr).
     #[arg(long, env = "BAZAAR_LOG_FORMAT", default_value = "text")]
@@ -75,7 +79,7 @@ pub struct CommonArgs {
     #[arg(long, env = "OTEL_EXPORTER_OTLP_ENDPOINT", value_name = "URL")]
     pub otlp_endpoint: Option<String>,
     /// Log filter: a level and exceptions for modules, such as `warn,bazaar_frontend::gateway=debug`.
-    #[arg(long, env = "RUST_LOG", default_value = LOG_FILTER_DEFAULT, value_name = "FILTER")]
+    #[arg(long, env = "RUST_LOG", default_value = "info", value_name = "FILTER")]
     pub log: String,
     #[command(flatten)]
     pub security: SecurityArgs,
@@ -105,6 +109,11 @@ impl CommonArgs {
     /// Resolves a path from the configuration file. Relative paths are resolved against that file's directory.
     pub fn beside_config(&self, path: &str) -> PathBuf {
         self.config.parent().unwrap_or(Path::new(".")).join(path)
+    }
+
+    /// The data directory of `process`, such as `replica-2`, if it has no `--data`: the one that `bazaar cluster` uses.
+    pub fn default_data(&self, process: &str) -> PathBuf {
+        location::resolved(&location::implied_data(&self.config)).join(process)
     }
 
     /// Sets up logging with the chosen filter and format, and starts the writer thread. Spans also go to `traces`.
@@ -311,8 +320,11 @@ async fn upkeep_metrics() {
 fn cancel_on_signal(shutdown: CancellationToken) -> Result<()> {
     let mut terminate = signal(SignalKind::terminate()).context("cannot install the SIGTERM handler")?;
     let mut interrupt = signal(SignalKind::interrupt()).context("cannot install the SIGINT handler")?;
-    // SIGHUP reloads files (see `reload`). The handler stays installed, so that SIGHUP never terminates the process.
-    drop(signal(SignalKind::hangup()).context("cannot install the SIGHUP handler")?);
+    // SIGHUP ends a server like any other program, unless `nohup` has disabled it. But the servers of a local cluster
+    // must outlive their terminal. A handler stays installed even if nobody listens to it.
+    if std::env::var_os(LABEL_VARIABLE).is_some() {
+        drop(signal(SignalKind::hangup()).context("cannot install the SIGHUP handler")?);
+    }
     tokio::spawn(async move {
         tokio::select! {
             _ = terminate.recv() => {}

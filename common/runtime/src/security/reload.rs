@@ -1,38 +1,27 @@
 //! Reloads certificates, keys and tokens while the process runs.
 
-use std::{
-    io,
-    sync::{Arc, Weak},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use anyhow::Result;
 use parking_lot::{Mutex, RwLock};
-use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::telemetry::warnings::{self, Topic};
 
-/// How often the files are reloaded. SIGHUP reloads them immediately.
+/// How often the files are reloaded.
 pub(super) const RELOAD_EVERY: Duration = Duration::from_secs(5);
 
-/// Starts a task that calls `reload` every few seconds and on each SIGHUP, on a blocking thread. The task ends when
-/// `files` has been dropped everywhere else.
-pub(crate) fn keep_fresh<T: Send + Sync + 'static>(files: &Arc<T>, reload: fn(&T)) -> io::Result<()> {
-    tokio::spawn(reload_loop(Arc::downgrade(files), reload, signal(SignalKind::hangup())?));
-    Ok(())
-}
-
-/// Calls `reload` on each SIGHUP and every `RELOAD_EVERY`, until the last strong reference to `files` is dropped.
-async fn reload_loop<T: Send + Sync + 'static>(files: Weak<T>, reload: fn(&T), mut hangup: Signal) {
-    loop {
-        tokio::select! {
-            _ = hangup.recv() => {}
-            () = tokio::time::sleep(RELOAD_EVERY) => {}
+/// Starts a task that calls `reload` every few seconds, on a blocking thread. The task ends when `files` has been
+/// dropped everywhere else.
+pub(crate) fn keep_fresh<T: Send + Sync + 'static>(files: &Arc<T>, reload: fn(&T)) {
+    let files = Arc::downgrade(files);
+    tokio::spawn(async move {
+        loop {
+            tokio::time::sleep(RELOAD_EVERY).await;
+            let Some(files) = files.upgrade() else { return };
+            // Fails only if the reload panics. The process then keeps using the loaded files.
+            let _ = tokio::task::spawn_blocking(move || reload(&files)).await;
         }
-        let Some(files) = files.upgrade() else { return };
-        // Fails only if the reload panics. The process then keeps using the loaded files.
-        let _ = tokio::task::spawn_blocking(move || reload(&files)).await;
-    }
+    });
 }
 
 /// A value `T` that was parsed from the content `C` of files.

@@ -103,7 +103,7 @@ fn replica_node(replica: &ReplicaState, verbs: Verbs<'_>) -> Node {
     }
     let (look, remark) = match health.role {
         Role::Candidate => (Look::Candidate, ""),
-        Role::Leader if health.ready && !health.isolated => (Look::Leader, ""),
+        Role::Leader if health.accepts_trades() => (Look::Leader, ""),
         Role::Follower if lacks_leader(replica) => (Look::Waiting, ", no leader"),
         Role::Follower => (Look::Follower, ""),
         _ => (Look::Waiting, ""),

@@ -10,7 +10,7 @@ use bazaar_protocol::{
     status::{
         events::{CaughtUp, CheckResult, HealthCheck},
         failover::{Action, CatchUp, Failover, History, Step, UnixMs},
-        health::Blocker,
+        health::{Blocker, public_name},
     },
 };
 use maud::{Markup, html};
@@ -21,7 +21,7 @@ use super::{
     text::{clock, grouped, ms},
 };
 use crate::dashboard::{
-    history::{history, quorum_lost_at},
+    history::history,
     lanes::Lanes,
     model::{ObservedFailover, ObservedOutage, View},
     past_logs,
@@ -71,6 +71,7 @@ pub(super) fn list(view: &View) -> Markup {
             p.headline { "No failover yet" }
             p { "When the leader fails, the other replicas elect a new one. You can then replay that election here, step by step." }
         }
+        @if let Some(step) = view.condition.next_steps.first() { p #next-step { "Next step: " (step.sentence(public_name)) "." } }
         @if let Some(caveat) = caveat { (caveat) }
         @for story in stories { details.failover data-key=(key(story)) { summary { (title(story)) } (body(story)) } }
     }
@@ -93,7 +94,7 @@ fn outage(view: &View) -> Option<Markup> {
         Blocker::NotBootstrapped | Blocker::LostCluster | Blocker::NoSpace | Blocker::Frontend => return None,
     };
     Some(html! {
-        p #outage .headline { (headline) @if let Some(at) = quorum_lost_at(&view.replicas) { " since " (&clock(at)[..8]) } }
+        p #outage .headline { (headline) }
         p { (explanation) }
     })
 }
@@ -489,9 +490,8 @@ mod tests {
         let mut view = View { failovers: observed(&[]), ..fixtures::view() };
         assert!(list(&view).into_string().starts_with("<div class=\"failover\""));
         view.condition.blocker = Some(Blocker::Quorum);
-        view.replicas[0].raft.as_mut().unwrap().events.push(RaftEvent::new(61_000, 8, EventDetails::QuorumLost));
         let html = list(&view).into_string();
-        assert!(html.contains("No quorum since 00:01:01") && !html.contains("<div class=\"failover\""), "{html}");
+        assert!(html.contains("No quorum") && !html.contains("<div class=\"failover\""), "{html}");
     }
 
     #[test]
@@ -500,8 +500,8 @@ mod tests {
             let mut view = fixtures::view();
             let result = CaughtUp { leader: 3, by_snapshot: false, entries, index: 40, took_ms: 5 };
             let events = [EventDetails::Started { starts: 2 }, EventDetails::CaughtUp { result }];
-            view.replicas[0].raft.as_mut().unwrap().events = events.map(|it| RaftEvent::new(50, 7, it)).into();
-            view.replicas[2].raft.as_mut().unwrap().events = of_leader.to_vec();
+            view.replicas[0].events = events.map(|it| RaftEvent::new(50, 7, it)).into();
+            view.replicas[2].events = of_leader.to_vec();
             list(&View { catch_ups: catch_ups(&view.replicas, &[]), ..view }).into_string()
         };
         assert!(shown(0, &[]).contains("No failover yet"));

@@ -1,4 +1,4 @@
-//! The logs of all replicas, the page for a single entry, and the event log.
+//! The logs of all replicas, and the page for a single entry.
 
 use bazaar_protocol::status::{
     failover::{Action, Step},
@@ -7,7 +7,7 @@ use bazaar_protocol::status::{
 use maud::{Markup, html};
 use serde_json::Value;
 
-use super::text::{clock, grouped};
+use super::text::grouped;
 use crate::dashboard::{
     lanes::{self, Cell, Lane, Lanes},
     model::View,
@@ -169,20 +169,6 @@ fn mark(cell: Cell) -> Option<Mark> {
         Cell::Entry { state: EntryState::Committed, .. } => Some(COMMITTED),
         Cell::Entry { state: EntryState::Uncommitted | EntryState::Unknown, .. } => Some(UNCOMMITTED),
         Cell::Entry { state: EntryState::Conflicting, .. } => Some(CONFLICTING),
-    }
-}
-
-/// Renders the last events that Recovery does not show, one per line.
-pub(super) fn events(view: &View) -> Markup {
-    html! {
-        @for (id, event) in &view.events {
-            p data-key={ (event.unix_ms) "-" (id) "-" (event.what) } {
-                time { (&clock(event.unix_ms as f64)[..8]) }
-                // Term 0 is left out. It only means that a new replica knows no term yet.
-                @if event.term > 0 { " term " (event.term) "," }
-                " replica " (id) ": " (event.what)
-            }
-        }
     }
 }
 

@@ -30,7 +30,6 @@ pub(super) fn parts(view: &View, verbs: Verbs<'_>) -> Vec<(&'static str, String)
     let parts = [
         ("state", cluster::state(view)),
         ("log", log::lanes(view)),
-        ("events", log::events(view)),
         ("cluster", cluster::diagram(view, verbs)),
         ("failovers", failovers::list(view)),
         ("traffic", charts::traffic(view)),
@@ -81,8 +80,6 @@ pub(super) fn page(parts: Option<&Parts>, is_playground: bool) -> Markup {
                     div #replay-log { p { "At this step of the replay, as far as they were recorded." } div { } }
                     div #entry aria-live="polite" { }
                 }))
-                // Screen readers announce new events.
-                (section("raft-events", "Other events", &html! { div.events role="log" aria-label="Other events" tabindex="0" { (part("events")) } }))
                 (section("traffic", "Traffic", &part("traffic")))
             }
         }
@@ -208,8 +205,7 @@ mod tests {
         let mut view = fixtures::view();
         view.condition.summary = "<img src=x>".into();
         view.warnings.insert("<img src=y>".into());
-        view.events[0].1.what = "<script>alert(1)</script>".into();
         let page = rendered(&view);
-        assert!(page.contains("&lt;img src=y") && !page.contains("<img") && !page.contains("<script>alert"));
+        assert!(page.contains("&lt;img src=y") && !page.contains("<img"));
     }
 }

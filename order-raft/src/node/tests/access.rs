@@ -38,7 +38,7 @@ const RULES: [(&[&str], &[Process]); 9] = [
     (&["POST /orders"], &[Frontend]),
     (&["GET /link"], &[Frontend, Catalog]),
     (&["GET /link/catalog"], &[Catalog]),
-    (&["GET /admin/raft", "GET /admin/log", "GET /admin/digest"], &[Frontend, Operator]),
+    (&["GET /admin/raft", "GET /admin/events", "GET /admin/log", "GET /admin/digest"], &[Frontend, Operator]),
     (&["GET /admin/inventory", "GET /admin/audit", "POST /admin/backup"], &[Operator]),
     (&["GET /admin/members", "GET /admin/bootstrap", "GET /admin/restore"], &[Operator]),
     (CHANGES, &[Operator]),

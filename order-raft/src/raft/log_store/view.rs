@@ -11,13 +11,16 @@ use serde_json::{Value, json};
 
 use crate::raft::types::{Entry, LogId, RaftMetrics};
 
+/// A summary of the log describes only the newest terms. It must fit on a screen, and is recorded with many events.
+const TERMS_MAX: usize = 10;
+
 /// The term and the index of a log id, in the form that the API uses.
 pub fn position(id: LogId) -> LogPosition {
     LogPosition { term: id.leader_id.term, index: id.index }
 }
 
-/// Summarizes the log from openraft's metrics: its ends, how far it is committed and applied, and where each term
-/// starts.
+/// Summarizes the log from openraft's metrics: its ends, how far it is committed and applied, and where each of the
+/// newest terms starts.
 pub fn log_view(metrics: &RaftMetrics) -> LogView {
     let ids = &metrics.log_id_list;
     let start = ids.purged().map_or(0, |purged| purged.index + 1);
@@ -38,8 +41,10 @@ pub fn log_view(metrics: &RaftMetrics) -> LogView {
             }
         }
     }
+    let first = terms.first().map(|first| first.index);
+    terms.drain(..terms.len().saturating_sub(TERMS_MAX));
     LogView {
-        first: terms.first().map(|first| first.index),
+        first,
         last: metrics.last_log_index,
         committed: metrics.local_committed.map(position),
         applied: metrics.last_applied.map(position),

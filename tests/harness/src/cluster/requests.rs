@@ -9,7 +9,10 @@ use anyhow::{Context, Result, ensure};
 use bazaar_protocol::{
     ErrorKind,
     api::{Data, Health},
-    status::{events::EventDetails, raft_view::RaftView},
+    status::{
+        events::{EventDetails, RaftEvent},
+        raft_view::RaftView,
+    },
 };
 use reqwest::StatusCode;
 use serde_json::{Value, json};
@@ -83,7 +86,8 @@ impl Cluster {
 
     /// A replica's events, oldest first.
     pub async fn events(&self, id: u64) -> Result<Vec<EventDetails>> {
-        Ok(self.raft(id).await?.events.into_iter().map(|event| event.details).collect())
+        let (_, body) = self.get(&format!("{}/admin/events", self.admin_url(id))).await?;
+        Ok(serde_json::from_value::<Data<Vec<RaftEvent>>>(body)?.data.into_iter().map(|event| event.details).collect())
     }
 
     /// Makes a replica the leader and waits until it is.

@@ -24,8 +24,9 @@ use tokio::time::sleep;
 use super::stocks::{Policy, StockArgs};
 use crate::{
     api::{
-        admin::{Replica, wait_healthy},
+        admin::Replica,
         election::{self, FaultOutcome},
+        health::wait_healthy,
     },
     commands::operations::check,
     context::Context,
@@ -246,7 +247,7 @@ pub async fn run(context: &Context, args: FailoverArgs) -> Result<()> {
     }
     let guard = FaultGuard::new(args.cluster.open(context)?);
     let replicas = Replica::all(&context.cluster()?, context.frontend.caller());
-    guard.cluster().must_run_all(&replicas)?;
+    guard.cluster().must_run_all(&replicas).await?;
     ensure!(replicas.len() > 1, "the cluster has only one replica; add others with {}", hint::quoted("members add"));
     wait_healthy(context.printer, &replicas).await?;
     // Each run has its own file, so that it does not overwrite the evidence of a failed one.
@@ -329,7 +330,7 @@ impl Experiment<'_> {
         // Wait until trades have resumed without the victim, because a pause can be measured only when it has ended.
         load.wait_for_trades(1).await?;
         let fault = fault_at..=load.now_ms();
-        let failover = self.failover(victim.id, fault_at).await?;
+        let failover = self.failover(fault_at).await?;
 
         // The clients keep running, because the victim must also catch up under load.
         let seconds = |time: UnixMs| (time - start).round() / 1_000.0;
@@ -383,15 +384,12 @@ impl Experiment<'_> {
         Ok(self.guard.inject(victim.id, fault).await?.at)
     }
 
-    /// Returns the failover that followed the fault of `victim` at `since`, or `None` if the leader is unchanged.
-    async fn failover(&self, victim: ReplicaId, since: UnixMs) -> Result<Option<Failover>> {
-        // After a transfer, the victim is still running and knows why there was an election.
-        let runs = |replica: &&Replica| replica.id != victim || matches!(self.args.how, How::Transfer | How::Isolate);
-        let observers: Vec<Replica> = self.replicas.iter().filter(runs).cloned().collect();
-        match election::aftermath(&observers, self.replicas.len(), since).await {
+    /// Returns the failover that followed the fault at `since`, or `None` if the leader is unchanged.
+    async fn failover(&self, since: UnixMs) -> Result<Option<Failover>> {
+        match election::aftermath(&self.guard.cluster().replicas()?, since).await {
             FaultOutcome::SameLeader => Ok(None),
             FaultOutcome::Failover(failover) => Ok(Some(failover)),
-            FaultOutcome::NoMajority { .. } | FaultOutcome::NoLeader => {
+            FaultOutcome::NoMajority(_) | FaultOutcome::NoLeader => {
                 bail!("there is no new leader; see {}", hint::quoted("status"))
             }
         }

@@ -9,7 +9,7 @@ use bazaar_protocol::{
     config::{ClusterConfig, ReplicaConfig},
 };
 use clap::{Args, Subcommand};
-use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
+use futures::future::join_all;
 use serde::Serialize;
 
 use crate::{
@@ -17,11 +17,12 @@ use crate::{
         OUTAGE_TIMEOUT,
         admin::{Replica, configured, must_be_permitted},
         catch_up, election,
+        health::first_leader,
     },
     context::Context,
     output::{
         Printer, Report,
-        exit::{CliError, Exit, Failure, with_hint},
+        exit::{CliError, Exit, Failure},
         hint, or_dash, table, table_text, terminal, verdict_cell,
     },
 };
@@ -227,7 +228,7 @@ impl Cluster {
 
     /// Asks the leader for the members, or any replica if there is no leader.
     async fn list(&self) -> Result<Members> {
-        if let Ok(leader) = self.leader().await
+        if let Ok(leader) = first_leader(&self.replicas).await
             && let Ok(members) = leader.members().await
         {
             return Ok(members);
@@ -247,23 +248,6 @@ impl Cluster {
         Ok(self.ask_leader(Replica::members).await?.members)
     }
 
-    /// Finds a ready leader. If there is none, the error says why.
-    async fn leader(&self) -> Result<&Replica> {
-        let mut why = "there is no leader".to_owned();
-        // Ask all at once, because a request to a paused replica hangs until it times out.
-        let mut healths: FuturesUnordered<_> = self.replicas.iter().map(async |it| (it, it.health().await)).collect();
-        while let Some((replica, health)) = healths.next().await {
-            match health {
-                Ok(health) if health.role == Role::Leader && health.ready => return Ok(replica),
-                Err(failure) if failure.is_denied() => {
-                    why = format!("replica {} may be the leader: {}", replica.id, with_hint(&failure))
-                }
-                Ok(_) | Err(_) => {}
-            }
-        }
-        bail!(why)
-    }
-
     /// Returns the configuration of the replica `id`, and the client for it.
     fn configured(&self, id: ReplicaId) -> Result<(&ReplicaConfig, &Replica)> {
         let config = configured(&self.config, id)?;
@@ -276,7 +260,7 @@ impl Cluster {
     async fn votes_with_its_data(&self, id: ReplicaId) -> Result<bool> {
         let (_, replica) = self.configured(id)?;
         let members = self.current().await?;
-        let Ok(leader) = self.leader().await else { return Ok(false) };
+        let Ok(leader) = first_leader(&self.replicas).await else { return Ok(false) };
         let (Ok(own), Ok(leader)) = tokio::join!(replica.bootstrap_state(), leader.bootstrap_state()) else {
             return Ok(false);
         };
@@ -395,8 +379,8 @@ impl Cluster {
         let mut had_leader_at = began;
         let mut has_noted = false;
         loop {
-            let why = match self.leader().await {
-                Err(error) => error.to_string(),
+            let why = match first_leader(&self.replicas).await {
+                Err(why) => why,
                 Ok(leader) => match request(leader).await {
                     Ok(response) => return Ok(response),
                     Err(failure) if !is_retryable(&failure) => bail!(failure),

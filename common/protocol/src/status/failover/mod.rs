@@ -40,7 +40,7 @@ use serde::{Deserialize, Serialize};
 pub use self::catch_up::CatchUp;
 use super::{
     events::{CaughtUp, EventDetails, HealthCheck, RaftEvent, Refusal},
-    raft_view::{RaftView, RecordedLog},
+    raft_view::RecordedLog,
 };
 use crate::ReplicaId;
 
@@ -56,9 +56,9 @@ const CLOCK_SKEW_MS_MAX: f64 = 100.0;
 pub struct History<'a>(Vec<(ReplicaId, &'a RaftEvent)>);
 
 impl<'a> History<'a> {
-    /// Collects the events of the replicas that reported their Raft state.
-    pub fn of(views: impl IntoIterator<Item = &'a RaftView>) -> Self {
-        views.into_iter().flat_map(|view| view.events.iter().map(|event| (view.id, event))).collect()
+    /// Collects the events that each replica has reported.
+    pub fn of(replicas: impl IntoIterator<Item = (&'a ReplicaId, &'a Vec<RaftEvent>)>) -> Self {
+        replicas.into_iter().flat_map(|(id, events)| events.iter().map(|event| (*id, event))).collect()
     }
 
     /// The leader of each term that is known to have had one. Its followers know it too, so the leader's own events may

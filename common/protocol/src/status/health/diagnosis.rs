@@ -6,9 +6,9 @@ use std::{
 };
 
 use super::{
-    Absence, CatalogProblem, FrontendReport, ReplicaReport,
+    Absence, CatalogProblem, FrontendReport, Overview, ReplicaReport,
     findings::{Diagnosis, Finding, Process, Verdict},
-    is_removed, is_voter, leader_among, main_cluster, voters_according_to,
+    is_voter,
 };
 use crate::{
     ReplicaId,
@@ -30,22 +30,22 @@ const STARVED_LAG_MS: u64 = 50;
 /// Finds the first obstacle to trading and collects the findings that explain it. Takes the same arguments as
 /// [`super::assess`].
 pub(super) fn diagnose<'a>(
-    reports: &'a [ReplicaReport],
+    overview: &'a Overview,
     catalog: Option<&'a CatalogProblem>,
     frontends: &'a [FrontendReport],
 ) -> Diagnosis<'a> {
-    if reports.is_empty() {
+    if overview.reports().is_empty() {
         return Diagnosis { verdict: Verdict::NotChecked, findings: Vec::new() };
     }
-    let replicas = Replicas::of(reports);
+    let replicas = Replicas::of(overview);
     if let Some(expected) = replicas.lost_cluster() {
         return Diagnosis { verdict: Verdict::LostCluster { expected }, findings: replicas.absent };
     }
     if replicas.absent.is_empty() && replicas.responding.iter().all(|health| health.has_no_data()) {
         return Diagnosis { verdict: Verdict::NotBootstrapped, findings: Vec::new() };
     }
-    match leader_among(replicas.responding.iter().copied()) {
-        Some(leader) if leader.ready && replicas.voters.len() >= replicas.quorum() => {
+    match overview.ready_leader() {
+        Some(leader) if replicas.voters.len() >= overview.quorum() => {
             replicas.with_ready_leader(leader, catalog, frontends)
         }
         _ if replicas
@@ -61,25 +61,23 @@ pub(super) fn diagnose<'a>(
             };
             Diagnosis { verdict, findings: replicas.absent }
         }
-        // A leader that is cut off does not know that it was deposed, but a voter with a higher term shows it.
-        leader => replicas
-            .without_ready_leader(leader.filter(|leader| replicas.voters.iter().all(|it| it.term <= leader.term))),
+        _ => replicas.without_ready_leader(overview.leader()),
     }
 }
 
 /// Whether replica `id` is safe to restart now: the cluster would keep its quorum even if it never came back. Returns
 /// false when in doubt, for example if a firewall hides the other replicas from the caller.
-pub fn can_restart(reports: &[ReplicaReport], id: ReplicaId) -> bool {
-    let replicas = Replicas::of(reports);
-    let quorum = replicas.quorum();
-    let own = reports.iter().find(|report| report.id == id).and_then(|report| report.health.as_ref().ok());
+pub fn can_restart(overview: &Overview, id: ReplicaId) -> bool {
+    let replicas = Replicas::of(overview);
+    let quorum = overview.quorum();
+    let own = overview.health(id);
     let has_no_vote = own.is_some() && replicas.voters.iter().all(|voter| voter.id != id);
     // A cluster of one or two can never spare a replica, and could otherwise never be upgraded.
-    if has_no_vote || replicas.members == quorum {
+    if has_no_vote || overview.voters().len() == quorum {
         return true;
     }
     let others = replicas.voters.iter().filter(|voter| voter.id != id);
-    if let Some(leader) = leader_among(replicas.voters.iter().copied()).filter(|leader| leader.ready) {
+    if let Some(leader) = overview.ready_leader() {
         let unreliable = unreliable(&replicas.responding, leader);
         return others.filter(|voter| !unreliable.contains_key(&voter.id)).count() >= quorum;
     }
@@ -93,9 +91,7 @@ pub fn can_restart(reports: &[ReplicaReport], id: ReplicaId) -> bool {
 /// The replicas, grouped by what they can do for the cluster. Removed replicas are omitted, whether they are down or
 /// still believe that they vote.
 struct Replicas<'a> {
-    reports: &'a [ReplicaReport],
-    /// The number of voting members, including those that are down.
-    members: usize,
+    overview: &'a Overview,
     /// The replicas that respond, except those with data from another cluster.
     responding: Vec<&'a Health>,
     /// The responding voters.
@@ -105,27 +101,19 @@ struct Replicas<'a> {
 }
 
 impl<'a> Replicas<'a> {
-    /// Partitions the replicas in `reports` into those that respond, those that also vote, and the absent members.
-    fn of(reports: &'a [ReplicaReport]) -> Self {
-        let main = main_cluster(reports);
-        let usable = reports.iter().filter_map(|report| usable_health(report, main).ok());
-        let members = voters_according_to(usable, reports);
+    /// Partitions the replicas into those that respond, those that also vote, and the absent members.
+    fn of(overview: &'a Overview) -> Self {
         let mut responding = Vec::new();
         let mut absent = Vec::new();
-        for report in reports {
-            match usable_health(report, main) {
-                Ok(health) if !is_removed(health, &members) => responding.push(health),
-                Err(finding) if members.contains(&report.id) => absent.push(finding),
+        for report in overview.reports() {
+            match usable_health(report, overview.cluster_id()) {
+                Ok(health) if !overview.is_removed(health) => responding.push(health),
+                Err(finding) if overview.voters().contains(&report.id) => absent.push(finding),
                 _ => {}
             }
         }
         let voters = responding.iter().copied().filter(|health| is_voter(health)).collect();
-        Self { reports, members: members.len(), responding, voters, absent }
-    }
-
-    /// The number of voting members that form a majority.
-    fn quorum(&self) -> usize {
-        self.members / 2 + 1
+        Self { overview, responding, voters, absent }
     }
 
     /// Returns the ID of a cluster that has run here, if a quorum responds and no responding replica has its data. A
@@ -133,7 +121,7 @@ impl<'a> Replicas<'a> {
     fn lost_cluster(&self) -> Option<&'a str> {
         let expected = self.responding.iter().find_map(|health| health.expected_cluster_id.as_ref())?;
         let may_have_data = |health: &&Health| health.cluster_id.as_ref() == Some(expected) || health.is_corrupt();
-        let is_lost = self.responding.len() >= self.quorum() && !self.responding.iter().any(may_have_data);
+        let is_lost = self.responding.len() >= self.overview.quorum() && !self.responding.iter().any(may_have_data);
         is_lost.then_some(expected.as_str())
     }
 
@@ -141,7 +129,7 @@ impl<'a> Replicas<'a> {
     /// a problem with it. The replica `exempt`, if given, counts even then.
     fn has_quorum_for(&self, observer: &Health, exempt: Option<ReplicaId>) -> bool {
         let counts = |id| exempt == Some(id) || reported(observer, id).is_none();
-        self.voters.iter().filter(|voter| counts(voter.id)).count() >= self.quorum()
+        self.voters.iter().filter(|voter| counts(voter.id)).count() >= self.overview.quorum()
     }
 
     /// Diagnoses a cluster without a quorum or a ready leader. `leader` is the newest leader, if there is one.
@@ -160,8 +148,8 @@ impl<'a> Replicas<'a> {
         findings.extend(self.slow_replicas());
         let reachable = self.voters.len();
         let verdict = match leader {
-            _ if reachable < self.quorum() => {
-                Verdict::NoQuorum { reachable, members: self.members, quorum: self.quorum() }
+            _ if reachable < self.overview.quorum() => {
+                Verdict::NoQuorum { reachable, members: self.overview.voters().len(), quorum: self.overview.quorum() }
             }
             Some(leader) if self.has_quorum_for(leader, Some(leader.id)) => Verdict::LeaderNotReady { leader },
             Some(leader) => Verdict::Stalled { leader },
@@ -218,8 +206,9 @@ impl<'a> Replicas<'a> {
         }
         findings.extend(self.slow_replicas());
         findings.extend(long_round_trips(&self.voters, leader, frontends));
-        let leads_for = self.reports.iter().find(|report| report.id == leader.id).and_then(|report| report.leads_for);
-        let spare = working.saturating_sub(self.quorum());
+        let leads_for =
+            self.overview.reports().iter().find(|report| report.id == leader.id).and_then(|report| report.leads_for);
+        let spare = working.saturating_sub(self.overview.quorum());
         let better_leader = better_leader(&self.voters, leader, &findings);
         Diagnosis { verdict: Verdict::Trading { leader, leads_for, spare, better_leader }, findings }
     }

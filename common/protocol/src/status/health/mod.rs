@@ -7,8 +7,9 @@
 //!
 //! # How the parts work together
 //!
-//! `diagnosis.rs` weighs the reports. Its result consists of the types in `findings.rs`: one verdict, and a list of
-//! findings about processes and links. `wording.rs` turns that result into a sentence.
+//! [`Overview`] says who leads and who votes. `diagnosis.rs` builds on it, and its result consists of the types in
+//! `findings.rs`: one verdict, and a list of findings about processes and links. `wording.rs` turns that result into a
+//! sentence, and `steps.rs` decides what the operator should do.
 //!
 //! The verdict is the first obstacle in this order: the cluster's data is lost, no cluster was created, too few
 //! voters respond, no leader is ready, the disks are full, no frontend accepts trades.
@@ -30,12 +31,15 @@
 //! verdict    Trading, with 0 spare replicas: 2 replicas work, and the quorum is 2
 //! findings   Absent, for replica 1
 //! summary    Degraded: replica 3 leads term 7; cannot lose another replica; replica 1 is down (refused)
+//! next step  Start, for replica 1
 //! ```
 //!
 //! Start reading at `diagnose` in `diagnosis.rs`.
 
 mod diagnosis;
 mod findings;
+mod overview;
+mod steps;
 mod wording;
 
 use std::{
@@ -46,9 +50,15 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 pub(super) use self::diagnosis::unreliable;
-pub use self::{diagnosis::can_restart, findings::Process, wording::counted};
+pub use self::{
+    diagnosis::can_restart,
+    findings::Process,
+    overview::Overview,
+    steps::NextStep,
+    wording::{counted, public_name},
+};
 use self::{
-    findings::{Diagnosis, Finding, Verdict},
+    findings::{Finding, Verdict},
     wording::Audience,
 };
 use crate::{
@@ -127,6 +137,9 @@ pub struct FrontendReport {
     pub address: String,
     /// What is wrong with the frontend or its links, if anything.
     pub problem: Option<String>,
+    /// Why the frontend did not respond, if the caller has asked it directly.
+    #[serde(skip)]
+    pub absence: Option<Absence>,
     /// Whether the frontend accepts trades. It may do so despite a problem, for example without a catalog.
     pub accepts_trades: bool,
     /// The round trip to each replica that the frontend reaches, in milliseconds.
@@ -182,90 +195,46 @@ pub struct ClusterHealth {
     /// The state with its reasons, in one line.
     pub summary: String,
     pub findings: Vec<FindingView>,
-    /// A follower that should take over, because the findings point at the leader's host.
-    pub better_leader: Option<ReplicaId>,
+    /// What the operator should do, in this order.
+    pub next_steps: Vec<NextStep>,
     /// Why the cluster accepts no trades. `None` unless the state is [`ClusterState::Unavailable`].
     pub blocker: Option<Blocker>,
-    /// The leader's last log index. `None` unless the leader responded and the cluster accepts trades.
-    pub leader_last: Option<u64>,
 }
 
 /// Decides whether the cluster accepts trades, and identifies the first obstacle if it does not.
 ///
 /// `catalog` is the reason why the catalog is not ready, or `None` if it is ready.
-pub fn assess(
-    reports: &[ReplicaReport],
-    catalog: Option<&CatalogProblem>,
-    frontends: &[FrontendReport],
-) -> ClusterHealth {
-    describe(&diagnosis::diagnose(reports, catalog, frontends), Audience::Operator)
+pub fn assess(overview: &Overview, catalog: Option<&CatalogProblem>, frontends: &[FrontendReport]) -> ClusterHealth {
+    describe(overview, catalog, frontends, Audience::Operator)
 }
 
 /// Like [`assess`], for a page that anybody may see. The texts contain no address, and quote no error, which might
 /// contain one. The problems of `frontends` must be fixed phrases, like those of [`super::frontends::find`].
 pub fn assess_for_public(
-    reports: &[ReplicaReport],
+    overview: &Overview,
     catalog: Option<&CatalogProblem>,
     frontends: &[FrontendReport],
 ) -> ClusterHealth {
-    describe(&diagnosis::diagnose(reports, catalog, frontends), Audience::Public)
+    describe(overview, catalog, frontends, Audience::Public)
 }
 
-fn describe(diagnosis: &Diagnosis<'_>, audience: Audience) -> ClusterHealth {
-    let (leader_last, better_leader) = match diagnosis.verdict {
-        Verdict::Trading { leader, better_leader, .. } => (Some(leader.last_log_index.unwrap_or(0)), better_leader),
-        _ => (None, None),
-    };
+fn describe(
+    overview: &Overview,
+    catalog: Option<&CatalogProblem>,
+    frontends: &[FrontendReport],
+    audience: Audience,
+) -> ClusterHealth {
+    let diagnosis = diagnosis::diagnose(overview, catalog, frontends);
+    let better_leader =
+        if let Verdict::Trading { better_leader, .. } = diagnosis.verdict { better_leader } else { None };
     let view = |finding: &Finding<'_>| FindingView { what: audience.finding(finding), suspects: finding.suspects() };
     ClusterHealth {
         state: diagnosis.state(),
-        summary: audience.summary(diagnosis),
+        summary: audience.summary(&diagnosis),
         findings: diagnosis.findings.iter().map(view).collect(),
-        better_leader,
+        next_steps: steps::next_steps(overview, catalog, frontends, diagnosis.blocker(), better_leader),
         blocker: diagnosis.blocker(),
-        leader_last,
     }
-}
-
-/// Returns the voting members according to the replica with the highest commit index. The configuration and removed
-/// replicas may have a stale list. If no replica knows the members, returns all queried replicas.
-pub fn voters(reports: &[ReplicaReport]) -> BTreeSet<ReplicaId> {
-    voters_according_to(healths(reports), reports)
-}
-
-/// Returns the voting members like [`voters`], but consults only the replicas in `healths`.
-fn voters_according_to<'a>(healths: impl Iterator<Item = &'a Health>, asked: &[ReplicaReport]) -> BTreeSet<ReplicaId> {
-    match healths.filter(|health| !health.voters.is_empty()).max_by_key(|health| (health.committed, health.term)) {
-        Some(newest) => newest.voters.iter().map(|voter| voter.id).collect(),
-        None => asked.iter().map(|report| report.id).collect(),
-    }
-}
-
-/// Whether a replica was removed from the cluster but does not know it yet.
-pub fn is_removed(health: &Health, voters: &BTreeSet<ReplicaId>) -> bool {
-    is_voter(health) && !voters.contains(&health.id)
-}
-
-/// Returns the ID of the cluster to which most responding replicas belong, or `None` if none of them has a cluster.
-pub fn main_cluster(reports: &[ReplicaReport]) -> Option<&String> {
-    let clusters = || healths(reports).filter_map(|health| health.cluster_id.as_ref());
-    clusters().max_by_key(|cluster| clusters().filter(|other| other == cluster).count())
-}
-
-/// Returns the leader with the highest term. Several replicas can claim leadership, because a partitioned
-/// leader does not learn of its successor (Raft paper, section 5.1).
-pub fn newest_leader(reports: &[ReplicaReport]) -> Option<&Health> {
-    leader_among(healths(reports))
-}
-
-/// Returns the replica with the highest term among those that claim leadership, if any.
-fn leader_among<'a>(healths: impl Iterator<Item = &'a Health>) -> Option<&'a Health> {
-    healths.filter(|health| health.role == Role::Leader).max_by_key(|health| health.term)
-}
-
-/// Returns the health of each replica that responded.
-pub fn healths(reports: &[ReplicaReport]) -> impl Iterator<Item = &Health> {
-    reports.iter().filter_map(|report| report.health.as_ref().ok())
 }
 
 /// Whether a replica believes that it is a voter.

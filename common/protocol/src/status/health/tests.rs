@@ -4,6 +4,10 @@ use crate::api::{ReplicaProblem, ServiceAddress, leases::HolderStatus};
 
 use super::{diagnosis::LAG_ENTRIES_MAX, wording::format_duration, *};
 
+fn assess(reports: &[ReplicaReport], catalog: Option<&CatalogProblem>, frontends: &[FrontendReport]) -> ClusterHealth {
+    super::assess(&Overview::new(reports.to_vec()), catalog, frontends)
+}
+
 fn replica(id: ReplicaId, role: Role, leader: Option<ReplicaId>) -> ReplicaReport {
     let health = Health {
         leader,
@@ -46,7 +50,7 @@ fn leader() -> ReplicaReport {
 fn a_leader_with_two_followers_is_healthy() {
     let found = assess(&[follower(1), follower(2), leader()], None, &ready());
     assert_eq!(found.summary, "Healthy: replica 3 leads term 7; can lose 1 more replica");
-    assert_eq!((found.state, found.leader_last), (ClusterState::Healthy, Some(40)));
+    assert_eq!((found.state, found.next_steps), (ClusterState::Healthy, vec![]));
 }
 
 #[test]
@@ -323,7 +327,11 @@ fn a_replica_can_restart_only_if_the_quorum_does_not_need_it() {
         ("a firewall", vec![hidden(1), hidden(2), hidden(3)], vec![]),
         ("a single replica", vec![leader()], vec![3]),
     ] {
-        let allowed: Vec<_> = reports.iter().map(|report| report.id).filter(|id| can_restart(&reports, *id)).collect();
+        let allowed: Vec<_> = reports
+            .iter()
+            .map(|report| report.id)
+            .filter(|id| can_restart(&Overview::new(reports.clone()), *id))
+            .collect();
         assert_eq!(allowed, expected, "{situation}");
     }
 }
@@ -387,12 +395,16 @@ fn a_transfer_is_suggested_only_if_it_can_help() {
         ("its link to one follower is faulty", with(blaming(leader(), &[1])), None),
         ("its links to both are", with(blaming(leader(), &[1, 2])), Some(2)),
     ] {
-        assert_eq!(assess(&reports, None, &ready()).better_leader, expected, "{situation}");
+        assert_eq!(
+            assess(&reports, None, &ready()).next_steps,
+            Vec::from_iter(expected.map(NextStep::Transfer)),
+            "{situation}"
+        );
     }
     let late =
         FrontendReport { accepts_trades: true, other_ends: [Process::Catalog].into(), ..frontend("a:1", Some("late")) };
     let found = assess(&with(with_late_catalog(leader())), None, &[late]);
-    assert_eq!(found.better_leader, None, "both faulty links end at the catalog");
+    assert!(matches!(found.next_steps[..], [NextStep::CheckFrontend(_)]), "both faulty links end at the catalog");
 }
 
 #[test]
@@ -407,7 +419,113 @@ fn the_public_summary_has_no_address_and_quotes_no_error() {
     let frontends = [far, frontend(SECRET, Some("down"))];
     for catalog in [CatalogProblem::NotReady(SECRET.into()), CatalogProblem::Absent(Absence::Silent(SECRET.into()))] {
         assert_eq!(assess(&reports, Some(&catalog), &frontends).summary.matches(SECRET).count(), 6);
-        let public = assess_for_public(&reports, Some(&catalog), &frontends);
+        let public = assess_for_public(&Overview::new(reports.to_vec()), Some(&catalog), &frontends);
         assert!(public.findings.len() == 6 && !public.summary.contains(SECRET), "{}", public.summary);
+    }
+}
+
+fn changed(mut report: ReplicaReport, change: impl FnOnce(&mut Health)) -> ReplicaReport {
+    change(report.health.as_mut().unwrap());
+    report
+}
+
+fn of_cluster(report: ReplicaReport, cluster: &str) -> ReplicaReport {
+    changed(report, |health| health.cluster_id = Some(cluster.into()))
+}
+
+#[test]
+fn only_the_newest_leader_of_the_main_cluster_counts() {
+    let claims = |id, term| changed(replica(id, Role::Leader, Some(id)), |health| health.term = term);
+    let without_1 =
+        |health: &mut Health| health.voters = [2, 3].map(|id| ServiceAddress { id, service: "a:1".into() }).into();
+    let foreign = [(claims(1, 9), "other"), (follower(2), "main"), (leader(), "main")];
+    for (situation, mut reports, expected) in [
+        ("an older term", [claims(1, 6), follower(2), leader()], Some(3)),
+        ("another cluster", foreign.map(|(report, cluster)| of_cluster(report, cluster)), Some(3)),
+        ("removed", [claims(1, 9), follower(2), changed(leader(), without_1)], Some(3)),
+        ("isolated", [follower(1), follower(2), changed(leader(), |it| it.isolated = true)], None),
+        ("the successor is not ready", [claims(1, 6), follower(2), changed(leader(), |it| it.ready = false)], None),
+    ] {
+        for _ in 0..reports.len() {
+            reports.rotate_left(1);
+            assert_eq!(Overview::new(reports.to_vec()).ready_leader().map(|it| it.id), expected, "{situation}");
+        }
+    }
+}
+
+#[test]
+fn a_replica_of_another_cluster_is_replaced_only_once_the_others_have_a_majority() {
+    use NextStep::*;
+    for (own, main, second, expected) in [
+        ("old", "restored-2", follower(2), ReplaceOld(1, "old".into())),
+        ("restored-1", "restored-2", follower(2), ReplaceOld(1, "restored-1".into())),
+        ("restored-2", "old", follower(2), FinishOrAbandon(1, "restored-2".into())),
+        ("other", "old", follower(2), ChooseCluster(1)),
+        ("old", "restored-2", replica(2, Role::Joining, None), FinishRestore),
+        ("restored-2", "old", replica(2, Role::Joining, None), FinishRestore),
+    ] {
+        let reports = [of_cluster(follower(1), own), of_cluster(second, main), of_cluster(leader(), main)];
+        assert_eq!(assess(&reports, None, &ready()).next_steps, [expected], "{own} beside {main}");
+    }
+}
+
+/// Takes every combination of faults of three replicas, and follows the first step until none is left.
+#[test]
+fn the_next_step_names_no_healthy_replica_and_makes_progress() {
+    #[derive(Debug, Clone, Copy, PartialEq)]
+    enum State {
+        Works,
+        Down,
+        Paused,
+        Silent,
+        Isolated,
+        Empty,
+        Learner,
+        Corrupt,
+        MissedRestore,
+    }
+    use State::*;
+    const ALL: [State; 9] = [Works, Down, Paused, Silent, Isolated, Empty, Learner, Corrupt, MissedRestore];
+    for start in (0..9 * 9 * 9).map(|number| [number % 9, number / 9 % 9, number / 81].map(|digit| ALL[digit])) {
+        let without_data = start.iter().filter(|it| [Empty, Learner, Corrupt, MissedRestore].contains(it)).count();
+        if without_data > 1 {
+            continue;
+        }
+        let mut states = start;
+        while states != [Works; 3] {
+            let leader = (1..).zip(states).filter(|(_, state)| *state == Works).nth(1).map(|(id, _)| id);
+            let report = |(id, state)| {
+                let member = |role| of_cluster(replica(id, role, leader), "restored-2");
+                let absent = |why| ReplicaReport { health: Err(why), ..follower(id) };
+                match state {
+                    Works => member(if leader == Some(id) { Role::Leader } else { Role::Follower }),
+                    Down => down(id, "refused"),
+                    Paused => absent(Absence::Paused),
+                    Silent => absent(Absence::Silent("timeout".into())),
+                    Isolated => changed(member(Role::Follower), |health| health.isolated = true),
+                    Empty => replica(id, Role::Joining, None),
+                    Learner => member(Role::Learner),
+                    Corrupt => blaming(replica(id, Role::Joining, None), &[id]),
+                    MissedRestore => of_cluster(follower(id), "old"),
+                }
+            };
+            let steps = assess(&(1..).zip(states).map(report).collect::<Vec<_>>(), None, &ready()).next_steps;
+            let cured = steps.iter().map(|step| {
+                let (id, cures): (_, &[State]) = match *step {
+                    NextStep::Start(ref all) if let [Process::Replica(id), ..] = all[..] => (id, &[Down]),
+                    NextStep::Resume(Process::Replica(id)) => (id, &[Paused]),
+                    NextStep::Restart(Process::Replica(id)) => (id, &[Silent]),
+                    NextStep::Heal(id) => (id, &[Isolated]),
+                    NextStep::Replace(id) if leader.is_some() => (id, &[Empty, Learner]),
+                    NextStep::ReplaceCorrupt(id) if leader.is_some() => (id, &[Corrupt]),
+                    NextStep::ReplaceOld(id, _) if leader.is_some() => (id, &[MissedRestore]),
+                    _ => panic!("{step:?} cannot help in {states:?}"),
+                };
+                assert!(cures.contains(&states[id as usize - 1]), "{step:?} in {states:?}");
+                id as usize - 1
+            });
+            let first = *cured.collect::<Vec<_>>().first().unwrap_or_else(|| panic!("no step in {states:?}"));
+            states[first] = Works;
+        }
     }
 }

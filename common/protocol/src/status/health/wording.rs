@@ -32,7 +32,7 @@ impl Audience {
             Finding::Absent { id, why } => self.absence(&Process::Replica(*id), why),
             Finding::CatalogAbsent(why) => self.absence(&Process::Catalog, why),
             Finding::OtherCluster { id, own, main } => {
-                format!("replica {id} is down (its data belongs to cluster {own}, not to {main})")
+                format!("replica {id} does not vote (its data belongs to cluster {own}, not to {main})")
             }
             Finding::Reported { problem, .. } => self.choose(problem.to_string(), &problem.problem),
             Finding::Disagreement(text) => self.choose((*text).to_owned(), "the machines are configured differently"),
@@ -93,6 +93,11 @@ impl Audience {
             Self::Public => for_public.to_owned(),
         }
     }
+}
+
+/// The name of a process on a page that anybody may see. It contains no address.
+pub fn public_name(process: &Process) -> String {
+    Audience::Public.name(process)
 }
 
 /// Describes a verdict, or returns `None` if it adds nothing to the findings.

@@ -167,7 +167,7 @@ impl Auth {
         warnings::set(Topic::Token, file, tokens.expiry_warning());
         let tokens = Reloaded::new(content, tokens);
         let file = Arc::new(TokensFile { file: file.clone(), anonymous_reads: *anonymous_reads, tokens });
-        reload::keep_fresh(&file, TokensFile::reload).context("cannot install the SIGHUP handler")?;
+        reload::keep_fresh(&file, TokensFile::reload);
         Ok(Self(Some(file)))
     }
 

@@ -47,7 +47,7 @@ mod reloading_key;
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use bazaar_protocol::{
     Address,
     config::{ClusterConfig, TlsConfig},
@@ -145,7 +145,7 @@ impl Tls {
         };
         let files = Arc::new(Files { ca: Arc::new(Ca::load(file(&config.ca))?), own, public, hosts });
         files.warn_if_rejected();
-        reload::keep_fresh(&files, Files::reload).context("cannot install the SIGHUP handler")?;
+        reload::keep_fresh(&files, Files::reload);
         Ok(Self { files: Some(files), names: ClusterNames::default() })
     }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail};
 use bazaar_protocol::{
     ReplicaId,
-    api::{Health, KeyOutcome, OrderView, Role, TradeBody},
+    api::{Health, KeyOutcome, OrderView, TradeBody},
     status::raft_view::EntryView,
 };
 use bazaar_shop::{IdempotencyKey, Quantity, Side};
@@ -15,8 +15,9 @@ use serde_json::Value;
 use super::{Finished, Tour, buy_arguments, key_after};
 use crate::{
     api::{
-        admin::{Replica, wait_healthy},
+        admin::Replica,
         frontend::explained,
+        health::{overview, wait_healthy},
     },
     load::{Load, Plan, record::RecordFile},
     local_cluster::Verb,
@@ -93,7 +94,7 @@ impl Tour<'_> {
         let equal = self.count_copies(&entry).await;
         let EntryView { index, term, .. } = entry;
         let count = self.replicas.len();
-        let majority = count / 2 + 1;
+        let majority = overview(&self.replicas).await.quorum();
         let details = format!("{equal} of {count} replicas have log entry {index}");
         self.console
             .text(&format!(
@@ -275,13 +276,10 @@ impl Tour<'_> {
         }
     }
 
-    /// The current leader's health. If several replicas claim leadership, the highest term wins.
+    /// The current leader's health.
     pub(super) async fn leader(&self) -> Result<Health> {
-        let healths = join_all(self.replicas.iter().map(Replica::health)).await;
-        let leaders = healths.into_iter().flatten().filter(|health| health.role == Role::Leader);
-        leaders
-            .max_by_key(|health| health.term)
-            .with_context(|| format!("there is no leader; see {}", hint::quoted("status")))
+        let leader = overview(&self.replicas).await.leader().cloned();
+        leader.with_context(|| format!("there is no leader; see {}", hint::quoted("status")))
     }
 
     /// The index of the leader's last log entry.

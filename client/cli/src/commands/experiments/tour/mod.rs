@@ -65,23 +65,23 @@ use bazaar_protocol::{
     status::failover::{Action, UnixMs},
     text::shell_word,
 };
+use bazaar_runtime::process::location::CONFIG_DEFAULT;
 use bazaar_shop::{IdempotencyKey, StockName};
 use clap::Args;
 use console::Console;
-use futures::future::join_all;
 use serde::Serialize;
 use tokio::{process::Command, time::sleep};
 
 use super::stocks::{Policy, StockArgs};
 use crate::{
     api::{
-        admin::{Replica, must_be_permitted, wait_healthy},
+        admin::Replica,
         catch_up, election,
+        health::{permitted_overview, wait_healthy},
     },
     context::Context,
     load::record::Record,
     local_cluster::{LocalArgs, LocalCluster, Name, Outcome, Verb, command_line, fault_guard::FaultGuard},
-    location::CONFIG_DEFAULT,
     output::{
         Report,
         exit::{CliError, Exit},
@@ -172,7 +172,8 @@ pub async fn run(context: &Context, args: TourArgs) -> Result<()> {
     };
     let guarantees = args.stocks.run(context, Policy::Own.into(), tour).await?;
     let ok = guarantees.iter().all(|row| row.passed);
-    let next = next_steps(guard.is_some());
+    // With --yes, a script runs the tour, and its cluster may not outlive it.
+    let next = (!args.yes).then(|| next_steps(guard.is_some()));
     context.printer.print(&TourReport { guarantees, ok, elapsed_s: start.elapsed().as_secs_f64(), next });
     ensure!(ok, "some guarantees were violated; see the rows marked FAIL");
     Ok(())
@@ -186,7 +187,7 @@ struct TourReport {
     ok: bool,
     elapsed_s: f64,
     #[serde(skip)]
-    next: String,
+    next: Option<String>,
 }
 
 impl Report for TourReport {
@@ -195,7 +196,7 @@ impl Report for TourReport {
         for Row { name, passed, details } in &self.guarantees {
             text += &if *passed { format!("PASS  {name}\n") } else { format!("FAIL  {name}: {details}\n") };
         }
-        format!("{text}\n== What to try next\n{}", self.next)
+        self.next.iter().fold(text.trim_end().into(), |text, next| format!("{text}\n\n== What to try next\n{next}"))
     }
 }
 
@@ -343,11 +344,11 @@ impl Tour<'_> {
             None => {
                 self.wait_for_user(id, verb).await?;
                 // The user may take arbitrarily long, and the replica's clock may differ.
-                let events = self.replica(id)?.raft().await.map(|view| view.events).unwrap_or_default();
+                let events = self.replica(id)?.events().await.unwrap_or_default();
                 since = events.iter().rfind(|event| event.is_return()).map_or(since, |event| event.unix_ms as UnixMs);
             }
         }
-        let steps = catch_up::wait(id, &self.replicas, self.replicas.len(), since).await.map_err(anyhow::Error::msg)?;
+        let steps = catch_up::wait(id, &self.replicas, since).await.map_err(anyhow::Error::msg)?;
         self.console.output(&message).await?;
         self.console.output(&election::text(&election::lines(&steps, since))).await?;
         Ok(steps.iter().any(|step| matches!(step.action, Action::Installed { .. })))
@@ -400,18 +401,14 @@ fn key_after(log_end: u64) -> IdempotencyKey {
 /// local cluster are.
 async fn local_cluster(context: &Context, args: &LocalArgs, replicas: &[Replica]) -> Result<Option<LocalCluster>> {
     let opened = args.open(context);
-    let is_local = |replica: &Replica| match &opened {
-        Ok(cluster) => cluster.runs(Name::Replica(replica.id)).unwrap_or(false),
-        Err(_) => false,
-    };
-    let healths = join_all(replicas.iter().map(Replica::health)).await;
-    must_be_permitted(&healths)?;
-    let runs_elsewhere = !replicas.iter().any(is_local) && healths.iter().any(Result::is_ok);
+    let is_local = |replica: &Replica| opened.as_ref().is_ok_and(|cluster| cluster.controls(Name::Replica(replica.id)));
+    let runs_elsewhere =
+        permitted_overview(replicas).await?.healths().next().is_some() && !replicas.iter().any(is_local);
     if runs_elsewhere {
         return Ok(None);
     }
     // If no replica is running, one of the next two errors tells the user how to start a cluster.
     let cluster = opened?;
-    cluster.must_run_all(replicas)?;
+    cluster.must_run_all(replicas).await?;
     Ok(Some(cluster))
 }

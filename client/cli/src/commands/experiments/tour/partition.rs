@@ -5,7 +5,7 @@ use bazaar_protocol::{api::Health, status::raft_view::EntryView};
 use bazaar_shop::IdempotencyKey;
 
 use super::{Finished, Tour, buy_arguments, chapters::find_entry, key_after};
-use crate::{api::admin::wait_healthy, local_cluster::Verb};
+use crate::{api::health::wait_healthy, local_cluster::Verb};
 
 const TITLE: &str = "5 of 7: Partition the network";
 const QUANTITY: &str = "5";

@@ -6,7 +6,11 @@ use anyhow::Result;
 use bazaar_protocol::ReplicaId;
 
 use super::{Finished, Tour, buy_arguments, chapters::find_entry, key_after};
-use crate::{api::admin::wait_healthy, local_cluster::Verb, output::exit::Exit};
+use crate::{
+    api::health::{overview, wait_healthy},
+    local_cluster::Verb,
+    output::exit::Exit,
+};
 
 const QUANTITY: &str = "2";
 /// How long to retry the trade after a majority is running again.
@@ -18,8 +22,11 @@ impl Tour<'_> {
     /// followers, and retries the trade with the same key to show that it creates one order.
     pub(super) async fn lose_the_majority(&mut self) -> Result<()> {
         let leader = wait_healthy(self.context.printer, &self.replicas).await?;
-        let ids: Vec<ReplicaId> = self.replicas.iter().map(|replica| replica.id).collect();
-        let victims = victims(&ids, leader);
+        let overview = overview(&self.replicas).await;
+        let ids = overview.voters();
+        // Just enough followers to break the quorum.
+        let victims: Vec<ReplicaId> =
+            ids.iter().rev().copied().filter(|id| *id != leader).take(ids.len() + 1 - overview.quorum()).collect();
         let introduction = format!(
             "With {0} of {1} replicas down, the leader cannot commit anything. We kill {0} followers, then \
              immediately try to buy. The frontend retries until its deadline, so this takes a while.",
@@ -93,24 +100,5 @@ impl Tour<'_> {
         }
         wait_healthy(self.context.printer, &self.replicas).await?;
         self.console.text(&format!("The trade created order {number}, and every retry returns that order.")).await
-    }
-}
-
-/// Chooses just enough followers to kill to break the quorum, starting from the end of `replicas`.
-fn victims(replicas: &[ReplicaId], leader: ReplicaId) -> Vec<ReplicaId> {
-    let majority = replicas.len() / 2 + 1;
-    let followers = replicas.iter().rev().copied().filter(|id| *id != leader);
-    followers.take(replicas.len() + 1 - majority).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::victims;
-
-    #[test]
-    fn the_victims_leave_no_majority() {
-        assert_eq!(victims(&[1, 2, 3], 3), [2, 1]);
-        assert_eq!(victims(&[1, 2, 3], 2), [3, 1]);
-        assert_eq!(victims(&[1, 2, 3, 4, 5], 1), [5, 4, 3]);
     }
 }

@@ -36,8 +36,9 @@ use tokio::time::Instant;
 use crate::{
     api::{
         OUTAGE_TIMEOUT,
-        admin::{Replica, must_be_connected, must_be_permitted, stocks_at},
+        admin::{Replica, must_be_permitted, stocks_at},
         frontend::{Frontend, explained},
+        health::{must_be_connected, overview},
     },
     context::Context,
     load::record::{Records, parse_records},
@@ -148,13 +149,10 @@ pub async fn rows(context: &Context, args: &CheckArgs) -> Result<Vec<Row>> {
 async fn order_counts(frontend: &Frontend, all: &[Replica]) -> Result<OrderCounts> {
     // A cluster without TLS has neither certificates nor tokens, so it denies nothing.
     let guarded = if frontend.access().connector().is_on() { all } else { &[] };
-    let (members, healths, counts) = tokio::join!(
-        join_all(guarded.iter().map(Replica::members)),
-        join_all(all.iter().map(Replica::health)),
-        replicas::order_counts(all)
-    );
+    let (members, overview, counts) =
+        tokio::join!(join_all(guarded.iter().map(Replica::members)), overview(all), replicas::order_counts(all));
     must_be_permitted(&members)?;
-    must_be_connected(&healths)?;
+    must_be_connected(&overview)?;
     Ok(counts)
 }
 

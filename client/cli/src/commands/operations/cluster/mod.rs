@@ -19,10 +19,9 @@ use bazaar_protocol::ReplicaId;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
-use self::start::StartArgs;
+use self::start::{Scope, StartArgs};
 use crate::{
     api::{
-        admin::Replica,
         catch_up,
         election::{self, FaultOutcome},
     },
@@ -58,7 +57,7 @@ pub struct ClusterArgs {
 
 #[derive(Debug, Subcommand)]
 enum ClusterCommand {
-    /// Start all processes that are not running, and wait until they are ready.
+    /// Start all processes that are not running, and wait until they are ready. Succeeds if the cluster can trade.
     Start(StartArgs),
     /// Stop all processes, or one (SIGTERM).
     #[command(after_help = "Examples:\n  bazaar cluster stop\n  bazaar cluster stop catalog")]
@@ -104,8 +103,7 @@ enum ClusterCommand {
     Compact,
     /// Restart all processes, or one, and wait until they are ready. For one replica, show how it catches up.
     #[command(
-        after_help = "Examples:\n  bazaar cluster restart 3\n  bazaar cluster restart leader   after 'kill leader': \
-                            the killed replica"
+        after_help = "Examples:\n  bazaar cluster restart 3\n  bazaar cluster restart leader   the replica that is down, if there is one"
     )]
     Restart {
         #[arg(help = format!("The process: {TARGETS} [default: all]"))]
@@ -150,10 +148,31 @@ impl Report for Done {
 /// Runs a subcommand of `bazaar cluster`.
 pub async fn run(context: &Context, args: ClusterArgs) -> Result<()> {
     let ClusterArgs { cluster, command } = args;
+    let names_next_steps =
+        matches!(command, ClusterCommand::Start(_) | ClusterCommand::Restart { name: None } | ClusterCommand::Status);
+    match dispatch(context, &cluster, command).await {
+        Err(error) if Exit::of(&error) == Exit::Unavailable && !names_next_steps => {
+            let Ok(cluster) = cluster.open(context) else { return Err(error) };
+            let parts = [vec![format!("{error:#}")], next_steps(&cluster).await].concat();
+            bail!(CliError::new(Exit::Unavailable, parts.join("; ")))
+        }
+        result => result,
+    }
+}
+
+/// What the status advises for the processes that are missing. It is empty if the status cannot be read.
+async fn next_steps(cluster: &LocalCluster) -> Vec<String> {
+    let Ok(cluster) = cluster.connected() else { return Vec::new() };
+    status::of_local(&cluster).await.map(|report| report.steps_for_missing()).unwrap_or_default()
+}
+
+async fn dispatch(context: &Context, cluster: &LocalArgs, command: ClusterCommand) -> Result<()> {
     let print = |done| context.printer.print(&Done { done });
     match command {
-        ClusterCommand::Start(args) => start::start(&cluster.select(context)?, &args).await,
-        ClusterCommand::Restart { name: None } => start::restart_all(&cluster.open(context)?).await,
+        ClusterCommand::Start(args) => start::start(&cluster.select(context)?, &args, Scope::Stopped).await,
+        ClusterCommand::Restart { name: None } => {
+            start::start(&cluster.open(context)?, &StartArgs::default(), Scope::All).await
+        }
         ClusterCommand::Status => status(&cluster.open(context)?.connected()?).await,
         ClusterCommand::Replace { name } => {
             let cluster = cluster.open(context)?.connected()?;
@@ -210,26 +229,29 @@ impl Report for ActionReport {
 async fn act(cluster: &LocalCluster, verb: Verb, target: Target) -> Result<()> {
     let printer = cluster.context.printer;
     let name = cluster.resolve_for(verb, target).await?;
-    // A signal also works without a valid configuration. The command then cannot ask the other replicas.
-    let is_fault = matches!(verb, Verb::Kill | Verb::Pause | Verb::Isolate);
-    let observer = cluster.connected().ok().filter(|_| is_fault && matches!(name, Name::Replica(_)));
     // A restart waits until the replica is ready, which includes most of its catch-up.
     let restarting = name.replica().filter(|_| verb == Verb::Restart);
     let acting = with_progress(cluster, restarting, cluster.act(verb, name));
     let outcome = printer.wait_for(&format!("{name} to {verb}"), acting).await?;
     let mut report = report_catch_ups(cluster, &outcome).await;
-    if let Some(observer) = observer {
-        match printer.wait_for("an election", observer.aftermath(name, outcome.at)).await {
-            Ok(FaultOutcome::SameLeader) | Err(_) => {}
-            Ok(FaultOutcome::Failover(failover)) => report.steps = election::lines(&failover.steps, outcome.at),
-            Ok(FaultOutcome::NoMajority { left, voters }) => {
-                let needed = voters / 2 + 1;
+    // A signal also works without a valid configuration. The command then cannot ask the other replicas.
+    if let (Verb::Kill | Verb::Pause | Verb::Isolate, Name::Replica(_)) = (verb, name)
+        && let Ok(replicas) = cluster.connected().and_then(|cluster| cluster.replicas())
+        && !replicas.is_empty()
+    {
+        match printer.wait_for("an election", election::aftermath(&replicas, outcome.at)).await {
+            FaultOutcome::SameLeader => {}
+            FaultOutcome::Failover(failover) => report.steps = election::lines(&failover.steps, outcome.at),
+            FaultOutcome::NoMajority(overview) => {
                 report.problem = Some(format!(
-                    "no majority is left: {left} of {voters} replicas, but {needed} are needed to elect or commit\n\
-                     no candidate will appear: a replica first asks whether it could win (pre-vote)"
+                    "no majority is left: {} of {} replicas, but {} are needed to elect or commit\n\
+                     no candidate will appear: a replica first asks whether it could win (pre-vote)",
+                    overview.votes(),
+                    overview.voters().len(),
+                    overview.quorum()
                 ));
             }
-            Ok(FaultOutcome::NoLeader) => {
+            FaultOutcome::NoLeader => {
                 report.problem = Some(format!("no leader was elected; see: {}", hint::command("cluster status")));
             }
         }
@@ -239,7 +261,8 @@ async fn act(cluster: &LocalCluster, verb: Verb, target: Target) -> Result<()> {
         Verb::Kill => print_hint(&format!("restart it with: {}", command_line(Verb::Restart, name))),
         Verb::Pause => print_hint(&format!("resume it with: {}", command_line(Verb::Resume, name))),
         Verb::Isolate => print_hint(&format!("reconnect it with: {}", command_line(Verb::Heal, name))),
-        Verb::Resume | Verb::Stop | Verb::Restart | Verb::Heal => {}
+        Verb::Restart => next_steps(cluster).await.iter().for_each(|step| print_note(&format!("hint: {step}"))),
+        Verb::Resume | Verb::Stop | Verb::Heal => {}
     }
     Ok(())
 }
@@ -250,9 +273,8 @@ async fn report_catch_ups(cluster: &LocalCluster, outcome: &Outcome) -> ActionRe
     let mut problems = Vec::new();
     let mut steps = Vec::new();
     for &id in &outcome.returned {
-        let Ok(running) = cluster.connected().and_then(|cluster| cluster.responsive_replicas()) else { break };
-        let Ok(config) = cluster.context.cluster() else { break };
-        let waiting = with_progress(cluster, Some(id), catch_up::wait(id, &running, config.replicas.len(), outcome.at));
+        let Ok(replicas) = cluster.connected().and_then(|cluster| cluster.replicas()) else { break };
+        let waiting = with_progress(cluster, Some(id), catch_up::wait(id, &replicas, outcome.at));
         match cluster.context.printer.wait_for(&format!("replica-{id} to catch up"), waiting).await {
             Ok(mut new) => {
                 // Two replicas can return for the same election.
@@ -271,8 +293,7 @@ async fn report_catch_ups(cluster: &LocalCluster, outcome: &Outcome) -> ActionRe
 async fn with_progress<T>(cluster: &LocalCluster, replica: Option<ReplicaId>, work: impl Future<Output = T>) -> T {
     let progress = async {
         let id = replica.filter(|_| cluster.context.printer.format == Format::Table)?;
-        let context = cluster.connected().ok()?.context;
-        catch_up::show_progress(id, &Replica::all(&context.cluster().ok()?, context.frontend.caller())).await;
+        catch_up::show_progress(id, &cluster.connected().ok()?.replicas().ok()?).await;
         None
     };
     tokio::select! {
@@ -286,7 +307,15 @@ async fn with_progress<T>(cluster: &LocalCluster, replica: Option<ReplicaId>, wo
 async fn stop(cluster: &LocalCluster) -> Result<String> {
     let directory = &cluster.directory;
     let _lock = if directory.exists()? { Some(directory.lock().await?) } else { None };
-    Ok(if cluster.stop_all().await? > 0 { "stopped".into() } else { not_running(cluster) })
+    let names = cluster.context.cluster().map(|config| processes(&config, directory.frontends())).unwrap_or_default();
+    let mut lines = Vec::new();
+    for name in names {
+        lines.extend(cluster.must_not_run_by_hand(name).await.err().map(|why| why.to_string()));
+    }
+    if cluster.stop_all().await? > 0 {
+        lines.insert(0, "stopped".into());
+    }
+    Ok(if lines.is_empty() { not_running(cluster) } else { lines.join("\n") })
 }
 
 /// Stops the cluster and deletes its data. Unless `is_confirmed` is set, it asks the user first. Returns a message for
@@ -330,7 +359,7 @@ fn not_running(cluster: &LocalCluster) -> String {
     }
 }
 
-/// One process of a local cluster in the status. `pid` is `None` if the process is stopped.
+/// One process of a local cluster in the status. `pid` is `None` if it is stopped, or was started by hand.
 #[derive(Debug, Serialize)]
 struct Process {
     name: Name,
@@ -364,30 +393,25 @@ async fn status(cluster: &LocalCluster) -> Result<()> {
     let running = directory.all_running()?;
     let configured = processes(&config, directory.frontends());
     let names: BTreeSet<Name> = configured.into_iter().chain(running.keys().copied()).collect();
-    let isolated: Vec<Name> = cluster.isolated().await?.into_iter().map(Name::Replica).collect();
+    let overview = cluster.overview().await?;
     let mut processes = Vec::new();
     for name in &names {
         let process = running.get(name);
         let state = match process {
+            None if cluster.runs_by_hand(*name).await => "running (started by hand)",
             None => "stopped",
             Some(process) if process.is_paused()? => "paused",
-            Some(_) if isolated.contains(name) => "isolated",
+            Some(_) if name.replica().and_then(|id| overview.health(id)).is_some_and(|it| it.isolated) => "isolated",
             Some(_) => "running",
         };
         processes.push(Process { name: *name, state, pid: process.map(|process| process.pid) });
     }
-    if running.is_empty() {
+    if !directory.is_in_use()? {
         context.printer.print(&ClusterStatus { processes, cluster: None });
         let start = hint::command("cluster start");
         bail!(CliError::new(Exit::Unavailable, format!("{}; start one with: {start}", not_running(cluster))));
     }
-    let mut frontends = Vec::new();
-    for name in names.into_iter().filter(|name| matches!(name, Name::Frontend(_))) {
-        frontends.push(cluster.url_of(name, "public", &config).await?);
-    }
-    let first = context.at(&frontends[0])?;
-    let report = status::collect(&first, &config, status::FirstFrontend::Expected, &frontends[1..]);
-    let report = context.printer.wait_for("all processes to respond", report).await;
+    let report = context.printer.wait_for("all processes to respond", status::of_local(cluster)).await?;
     let verdict = report.verdict();
     context.printer.print(&ClusterStatus { processes, cluster: Some(report) });
     verdict

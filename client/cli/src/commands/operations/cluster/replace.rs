@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 use crate::{
     api::admin::configured,
     commands::operations::members,
-    local_cluster::{LocalCluster, Name, PAUSE, READY_TIMEOUT, did_not_start, is_joining},
+    local_cluster::{LocalCluster, Name, PAUSE, READY_TIMEOUT, did_not_start},
     output::{hint, terminal::print_note},
     system::is_mount_point,
 };
@@ -33,14 +33,15 @@ pub(super) async fn replace(cluster: &LocalCluster, id: ReplicaId) -> Result<()>
     let lock = directory.lock().await?;
     // If the replica is already waiting with an empty directory, an earlier replacement was interrupted. Then skip the
     // restart, and continue with the membership change.
-    if !is_joining(context, &config, id).await {
+    if !is_empty(cluster, id).await? {
+        cluster.must_not_run_by_hand(name).await?;
         members::must_be_expendable(context, id).await?;
         restart_empty(cluster, name, &config).await?;
-        wait_joining(cluster, id, &config).await?;
+        wait_joining(cluster, id).await?;
     }
     drop(lock);
     members::replace(context, id).await?;
-    cluster.wait_ready(&[name], &config).await
+    cluster.wait_ready(name, &config).await
 }
 
 /// Restarts a replica with an empty data directory. The old directory is renamed and kept, in case the user specified
@@ -63,16 +64,20 @@ async fn restart_empty(cluster: &LocalCluster, name: Name, config: &ClusterConfi
 }
 
 /// Waits until the restarted replica reports that it has no data and is waiting to become a member.
-async fn wait_joining(cluster: &LocalCluster, id: ReplicaId, config: &ClusterConfig) -> Result<()> {
+async fn wait_joining(cluster: &LocalCluster, id: ReplicaId) -> Result<()> {
     let name = Name::Replica(id);
     let directory = &cluster.directory;
     let deadline = Instant::now() + READY_TIMEOUT;
-    while !is_joining(&cluster.context, config, id).await {
+    while !is_empty(cluster, id).await? {
         ensure!(directory.running(name)?.is_some(), did_not_start(name, directory));
         ensure!(Instant::now() < deadline, "{name} is not responding; see {}", directory.log_file(name).display());
         sleep(PAUSE).await;
     }
     Ok(())
+}
+
+async fn is_empty(cluster: &LocalCluster, id: ReplicaId) -> Result<bool> {
+    Ok(cluster.overview().await?.health(id).is_some_and(|health| health.has_no_data()))
 }
 
 /// A planned rename of a data directory to a sibling, such as `replica-3.replaced-1`.

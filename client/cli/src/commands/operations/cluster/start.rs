@@ -13,11 +13,13 @@ use bazaar_protocol::{
 };
 use bazaar_shop::StockName;
 use clap::Args;
+use futures::future::{join_all, try_join_all};
 use serde::Serialize;
 
 use super::secure;
 use crate::{
     api::admin::Replica,
+    commands::operations::status,
     context::Context,
     local_cluster::{FRONTENDS_MAX, LocalCluster, Name, Running, Server, credentials::Credentials, processes},
     output::{Report, hint, terminal},
@@ -26,7 +28,7 @@ use crate::{
 const DASHBOARD_TIMEOUT: Duration = Duration::from_secs(2);
 const UNLISTED_SHOWN_MAX: usize = 10;
 
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 #[command(after_help = "Examples:\n  bazaar cluster start\n  bazaar cluster start --frontends 3\n  \
                         bazaar cluster start --data /tmp/b --config b.toml")]
 pub(super) struct StartArgs {
@@ -37,6 +39,14 @@ pub(super) struct StartArgs {
     /// the cluster. The cluster stays secure until it is reset.
     #[arg(long)]
     secure: bool,
+}
+
+/// Which processes a command starts. Those that the user has started by hand are always left alone.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Scope {
+    Stopped,
+    /// Those that are running are stopped first.
+    All,
 }
 
 #[derive(Debug, Serialize)]
@@ -55,11 +65,15 @@ struct StartReport {
     /// because that file is applied only at the first start.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     unlisted_stocks: Vec<String>,
+    /// What to do about the processes that are still missing.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    next_steps: Vec<String>,
 }
 
 impl Report for StartReport {
     fn to_text(&self, _colour: bool) -> String {
-        let Self { started, credentials, leader, urls, data, raft_state, dashboard, unlisted_stocks } = self;
+        let Self { started, credentials, leader, urls, data, raft_state, dashboard, unlisted_stocks, next_steps } =
+            self;
         let mut text = String::new();
         if started.is_empty() {
             text += "all processes are already running; nothing changed\n";
@@ -75,19 +89,19 @@ impl Report for StartReport {
                      list them, run:";
             unlisted_stocks.iter().for_each(|command| text += &format!("\n  {command}"));
         }
-        text
+        next_steps.iter().fold(text, |text, step| format!("{text}\n{step}"))
     }
 }
 
-/// Starts all processes that are not running, and waits until the cluster is ready. If that fails, it stops the
-/// processes it started.
-pub(super) async fn start(cluster: &LocalCluster, args: &StartArgs) -> Result<()> {
+/// Starts the processes in `scope`, and waits for them. Succeeds if the cluster can trade, and says what is missing.
+pub(super) async fn start(cluster: &LocalCluster, args: &StartArgs, scope: Scope) -> Result<()> {
     let LocalCluster { context, directory } = cluster;
     let config = context.cluster()?;
     directory.make()?;
     let lock = directory.lock().await?;
     cluster.must_have_its_data()?;
-    let running = directory.all_running()?;
+    // The processes that keep running.
+    let running = if scope == Scope::All { BTreeMap::new() } else { directory.all_running()? };
     if !directory.is_bootstrapped() {
         directory.remove_stray_notes()?;
     }
@@ -99,7 +113,7 @@ pub(super) async fn start(cluster: &LocalCluster, args: &StartArgs) -> Result<()
     }
     directory.choose_cluster_id()?;
     directory.choose_token()?;
-    let names = processes(&config, frontends);
+    let mut names = processes(&config, frontends);
     let is_complete = names.iter().all(|name| running.contains_key(name));
     if !is_complete || Credentials::of(directory).is_none() {
         ensure!(
@@ -124,57 +138,53 @@ pub(super) async fn start(cluster: &LocalCluster, args: &StartArgs) -> Result<()
         );
     }
     servers.retain(|server| !running.contains_key(&server.name));
-    servers.iter().try_for_each(|server| server.must_have_ports(directory))?;
-    let mut started = Vec::new();
-    let launched: Result<()> = async {
-        for server in &servers {
-            started.push(server.launch(directory).await?);
+    for &name in &names {
+        if cluster.runs_by_hand(name).await {
+            terminal::print_note(&format!("{name} was started by hand, and keeps running"));
+            servers.retain(|server| server.name != name);
         }
-        Ok(())
     }
-    .await;
-    drop(lock);
-    let ready = match launched {
-        Ok(()) => context.printer.wait_for("all processes to be ready", cluster.wait_ready(&names, &config)).await,
-        Err(why) => Err(why),
-    };
-    if let Err(why) = ready {
-        let _lock = directory.lock().await;
-        for process in started.iter().rev() {
-            if let Err(error) = directory.stop(process).await {
-                terminal::print_note(&format!("cannot stop {}: {error:#}", process.label.name));
+    servers.iter().try_for_each(|server| server.must_have_ports(directory))?;
+    // Everything is checked before any process stops, so that a configuration error leaves the cluster running.
+    if scope == Scope::All {
+        cluster.stop_all().await?;
+    }
+    let mut started = Vec::new();
+    let mut errors = Vec::new();
+    for server in &servers {
+        match server.launch(directory).await {
+            Ok(process) => started.push(process),
+            Err(error) => {
+                errors.push(error);
+                names.retain(|name| *name != server.name);
             }
         }
-        return Err(why);
     }
+    drop(lock);
+    let waits = names.iter().map(|name| cluster.wait_ready(*name, &config));
+    let waiting = async {
+        if directory.is_bootstrapped() {
+            errors.extend(join_all(waits).await.into_iter().filter_map(Result::err));
+        } else if errors.is_empty() {
+            errors.extend(try_join_all(waits).await.err());
+        }
+    };
+    context.printer.wait_for("all processes to be ready", waiting).await;
     let lock = directory.lock().await?;
+    // The first start needs every process, because only then can an empty replica become a voter by itself. Later, the
+    // others keep running even without a quorum: a replacement or a restore needs them.
+    if !directory.is_bootstrapped() && !errors.is_empty() {
+        for process in started.iter().rev() {
+            directory.stop(process).await?;
+        }
+        return Err(errors.remove(0));
+    }
     directory.note_ready(frontends)?;
     drop(lock);
+    errors.iter().for_each(|error| terminal::print_note(&format!("{error:#}")));
     let started = started.iter().map(|process| process.label.name).collect();
-    context.printer.print(&report(&cluster, frontends, started).await?);
+    context.printer.print(&report(&cluster, started).await?);
     Ok(())
-}
-
-/// Stops all processes and starts them again, with the options of their last start.
-pub(super) async fn restart_all(cluster: &LocalCluster) -> Result<()> {
-    let LocalCluster { context, directory } = cluster;
-    let config = context.cluster()?;
-    let lock = directory.lock().await?;
-    cluster.must_have_its_data()?;
-    // Check everything before stopping any process, so that a configuration error leaves the cluster running.
-    let args = StartArgs { frontends: None, secure: false };
-    directory.choose_cluster_id()?;
-    prepare_credentials(cluster, &config, &args)?;
-    let names = processes(&config, directory.frontends());
-    cluster
-        .connected()?
-        .check(&names, &config)
-        .await?
-        .iter()
-        .try_for_each(|server| server.must_have_ports(directory))?;
-    cluster.stop_all().await?;
-    drop(lock);
-    start(cluster, &args).await
 }
 
 /// Creates or renews the certificates and the token, if the user passed `--secure` now or at an earlier start. A
@@ -212,15 +222,17 @@ fn note_outdated(cluster: &LocalCluster, servers: &[Server], running: &BTreeMap<
     Ok(())
 }
 
-/// Collects what the user needs to know about a cluster that has just become ready: its leader, URLs and directories.
-async fn report(cluster: &LocalCluster, frontends: u16, started: Vec<Name>) -> Result<StartReport> {
+/// Collects what the user needs to know about a cluster that has just started. Fails if it cannot trade.
+async fn report(cluster: &LocalCluster, started: Vec<Name>) -> Result<StartReport> {
     let LocalCluster { context, directory, .. } = cluster;
     let config = context.cluster()?;
     let caller = context.frontend.caller();
-    let mut urls = Vec::new();
-    for number in 1..=frontends {
-        urls.push(cluster.url_of(Name::Frontend(number), "public", &config).await?);
+    let status = status::of_local(cluster).await?;
+    let next_steps = status.steps_for_missing();
+    if !next_steps.is_empty() {
+        status.verdict()?;
     }
+    let urls = cluster.frontend_urls(&config).await?;
     // The dashboard can be disabled, so probe one of its files.
     let style = caller.get(format!("{}/ui/page.css", urls[0])).timeout(DASHBOARD_TIMEOUT).send().await;
     let has_dashboard = style.is_ok_and(|response| response.status().is_success());
@@ -239,6 +251,7 @@ async fn report(cluster: &LocalCluster, frontends: u16, started: Vec<Name>) -> R
         raft_state: caller.url(&config.replicas[0].admin, "/admin/raft"),
         dashboard: if has_dashboard { Some(format!("{}/ui{token}", urls[0])) } else { None },
         urls,
+        next_steps,
     })
 }
 

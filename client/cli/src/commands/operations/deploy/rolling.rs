@@ -115,7 +115,7 @@ pub(super) async fn step(context: &Context, StepArgs { process, stops_nothing, c
     }
     let report = look(context).await?;
     let before = Condition::of(*process, &report);
-    let had_leader = report.has_leader();
+    let had_leader = report.leader.is_some();
     if let [program, arguments @ ..] = &command[..] {
         let status = Command::new(program).args(arguments).status().with_context(|| format!("cannot run {program}"))?;
         ensure!(status.success(), "{program} failed for {process} ({status})");
@@ -129,7 +129,7 @@ pub(super) async fn step(context: &Context, StepArgs { process, stops_nothing, c
 }
 
 async fn look(context: &Context) -> Result<StatusReport> {
-    Ok(status::collect(context, &context.cluster()?, FirstFrontend::Expected, &[]).await)
+    Ok(status::collect(context, &context.cluster()?, None, FirstFrontend::Expected, &[]).await)
 }
 
 /// Whether the status meets the `condition` within the `timeout`.

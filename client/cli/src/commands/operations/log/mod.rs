@@ -21,7 +21,7 @@ use std::{
 use anyhow::{Context as _, Result, anyhow, ensure};
 use bazaar_protocol::{
     LogPosition, ReplicaId,
-    api::{Health, Role},
+    api::Health,
     status::raft_view::{EntryState, EntryView, StoppedEntry, StoppedLog},
 };
 use clap::Args;
@@ -30,7 +30,10 @@ use serde::Serialize;
 use tokio::time::timeout;
 
 use crate::{
-    api::admin::{Replica, configured, must_be_permitted},
+    api::{
+        admin::{Replica, configured},
+        health::permitted_overview,
+    },
     context::Context,
     local_cluster::binaries::run_job,
     output::{
@@ -60,7 +63,7 @@ STATE is the entry's outcome, according to all responding replicas:
   committed    a majority has stored it, and it can never be lost
   uncommitted  not known to be committed; a new leader may overwrite it
   conflicting  it contradicts the committed log and will be overwritten
-  unknown      the other replicas have purged this part of their logs
+  unknown      the other replicas have purged this part of their logs, or it is over 10 terms old
 
 --follow shows only committed entries. If a replica stops responding, it switches to another, unless --replica is \
 given.
@@ -233,47 +236,19 @@ async fn judge(context: &Context, entries: Vec<EntryView>) -> Result<Vec<JudgedE
     Ok(judged.collect())
 }
 
-/// Chooses the replica whose log is shown, and returns it with its health.
+/// Chooses the replica whose log is shown, and returns it with its health. That is the leader, or else the replica of
+/// the same cluster with the highest commit index.
 async fn choose(candidates: &[Replica]) -> Result<(&Replica, Health)> {
-    let healths = join_all(candidates.iter().map(Replica::health)).await;
-    must_be_permitted(&healths)?;
-    let mut responded = Vec::new();
-    let mut down = Vec::new();
-    for (replica, health) in candidates.iter().zip(healths) {
-        match health {
-            Ok(health) => responded.push((replica, health)),
-            Err(failure) => down.push(format!("replica {}: {failure}", replica.id)),
-        }
+    let overview = permitted_overview(candidates).await?;
+    let newest = overview.healths().max_by_key(|it| (!overview.is_foreign(it), it.ready, it.committed));
+    if let Some(health) = overview.leader().or(newest)
+        && let Some(replica) = candidates.iter().find(|replica| replica.id == health.id)
+    {
+        return Ok((replica, health.clone()));
     }
-    responded.into_iter().max_by_key(|(_, health)| rank(health)).ok_or_else(|| {
-        let message = format!("no replica is responding ({}); start the cluster, or check --config", down.join(", "));
-        CliError::new(Exit::Unavailable, message).into()
-    })
-}
-
-/// Ranks a replica as a source of the log; higher is better. The leader ranks first, then the replicas that are ready,
-/// and among equals the one with the highest commit index.
-fn rank(health: &Health) -> (bool, bool, Option<u64>) {
-    (health.role == Role::Leader, health.ready, health.committed)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn health(role: &str, ready: bool, committed: u64) -> Health {
-        let text = serde_json::json!({
-            "id": 1, "role": role, "leader": 1, "term": 5, "ready": ready, "quorum_ack_age_ms": null,
-            "last_log_index": committed, "committed": committed, "applied": committed, "orders": 0,
-            "cluster_version": 1, "binary_version": 1, "corrupt_copies": 0, "uptime_ms": 9000,
-        });
-        serde_json::from_value(text).unwrap()
-    }
-
-    #[test]
-    fn the_leader_comes_first_then_its_followers() {
-        assert!(rank(&health("leader", true, 5)) > rank(&health("follower", true, 6)));
-        assert!(rank(&health("follower", true, 5)) > rank(&health("candidate", false, 6)));
-        assert!(rank(&health("follower", true, 6)) > rank(&health("follower", true, 5)));
-    }
+    let down =
+        candidates.iter().filter_map(|it| Some(format!("replica {}: {}", it.id, overview.absence(it.id)?.reason())));
+    let message =
+        format!("no replica is responding ({}); start the cluster, or check --config", Vec::from_iter(down).join(", "));
+    Err(CliError::new(Exit::Unavailable, message).into())
 }

@@ -2,13 +2,16 @@
 
 use bazaar_protocol::{
     ErrorKind, ReplicaId,
-    status::health::{FrontendReport, Process},
+    status::health::{Absence, FrontendReport, Process},
 };
 use bazaar_runtime::Caller;
 use serde::Serialize;
 
-use super::outage::{Outage, outage, reason};
-use crate::{local_cluster::Name, output::exit::Failure};
+use crate::{
+    api::health::{absence, reason},
+    local_cluster::Name,
+    output::exit::Failure,
+};
 
 /// What the status shows about one frontend.
 #[derive(Debug, Clone, PartialEq, Serialize)]
@@ -18,9 +21,6 @@ pub struct FrontendRow {
     pub url: String,
     #[serde(flatten)]
     pub report: FrontendReport,
-    /// What the frontend's own response shows. Always `None` for a frontend that was not asked directly.
-    #[serde(skip)]
-    pub(super) outage: Option<Outage>,
 }
 
 /// Whether a frontend must run at the command's own URL, which is the first URL that the status asks.
@@ -48,14 +48,14 @@ pub(super) fn rows(
     let others_work = known.iter().any(|report| report.accepts_trades && !is_asked(report));
     for (index, (url, response)) in asked.into_iter().enumerate() {
         let address = address_of(&url);
-        let outage = response.as_ref().err().and_then(outage);
+        let absence = response.as_ref().err().and_then(|failure| absence(failure, false));
         let mut report = match known.iter().position(|report| report.address == address) {
             Some(position) => known.remove(position),
             // The URL works but is unknown, so it is a load balancer, or an alias of a frontend that has its own
             // row. It gets no row.
             None if response.is_ok() && others_work => continue,
             // Nothing usable runs at the guessed URL, and the frontends run on other hosts. The guess gets no row.
-            None if index == 0 && first == FirstFrontend::Guessed && outage.is_some() && !known.is_empty() => continue,
+            None if index == 0 && first == FirstFrontend::Guessed && absence.is_some() && !known.is_empty() => continue,
             None => FrontendReport { address, ..FrontendReport::default() },
         };
         // The frontend's own response is newer than what others know of that frontend, so the response takes
@@ -73,16 +73,16 @@ pub(super) fn rows(
                 };
                 report.problem = Some(problem);
                 report.other_ends = other_end.into_iter().collect();
-                if outage != Some(Outage::NotPermitted) {
+                if !matches!(absence, Some(Absence::Denied(_))) {
                     // A frontend that is missing only the catalog is not ready, but still takes trades.
                     report.accepts_trades = failure.kind() == Some(ErrorKind::CatalogUnavailable);
                 }
             }
         }
-        rows.push(FrontendRow { name: name(rows.len()), url, report, outage });
+        rows.push(FrontendRow { name: name(rows.len()), url, report: FrontendReport { absence, ..report } });
     }
     for report in known {
-        rows.push(FrontendRow { name: name(rows.len()), url: caller.url(&report.address, ""), report, outage: None });
+        rows.push(FrontendRow { name: name(rows.len()), url: caller.url(&report.address, ""), report });
     }
     rows
 }

@@ -7,11 +7,10 @@
 //!
 //! `collect` builds the report in three stages:
 //!
-//! 1. `survey.rs` asks the processes. `outage.rs` classifies each failed request, and `frontends.rs` merges the
-//!    frontends that were asked with the frontends that the cluster knows.
-//! 2. [`assess`], which the dashboard uses too, decides the state of the cluster. `diagnosis.rs` adds per-replica
-//!    faults and the operator's next steps, as the enums `Fault` and `Step`.
-//! 3. When the report is printed, `wording.rs` turns those enums into sentences. This file lays out the tables.
+//! 1. `survey.rs` asks the processes. `frontends.rs` merges the frontends that were asked with the frontends that the
+//!    cluster knows.
+//! 2. [`assess`], which the dashboard uses too, decides the state of the cluster and the operator's next steps.
+//! 3. `wording.rs` adds the command for each step, and the faults of single replicas. This file lays out the tables.
 //!
 //! # Invariants
 //!
@@ -22,19 +21,19 @@
 //! # Example: replica 1 was killed
 //!
 //! ```text
-//! survey      replica 1 refuses the connection, which is Outage::Stopped; the other processes respond
+//! survey      replica 1 refuses the connection, which is Absence::Down; the other processes respond
 //! assess      Degraded: replica 3 leads term 7; cannot lose another replica; replica 1 is down (refused)
-//! diagnosis   Step::Start, for replica 1
-//! wording     start replica-1, for example with: bazaar cluster start
+//!             NextStep::Start, for replica 1
+//! wording     start replica-1 with: bazaar cluster start
 //! ```
 //!
 //! Start at `collect`.
 
-mod diagnosis;
 mod frontends;
-mod outage;
 mod survey;
 mod wording;
+
+use std::collections::BTreeMap;
 
 use anyhow::{Result, bail};
 use bazaar_protocol::{
@@ -42,8 +41,7 @@ use bazaar_protocol::{
     api::{Health, Role, leases::HolderStatus},
     config::ClusterConfig,
     status::health::{
-        Absence, ClusterHealth, ClusterState, FindingView, ReplicaReport, assess, can_restart, healths, is_removed,
-        main_cluster, newest_leader,
+        Absence, CatalogProblem, ClusterHealth, ClusterState, FindingView, ReplicaReport, assess, can_restart,
     },
 };
 use clap::Args;
@@ -52,15 +50,10 @@ use futures::future::join_all;
 use serde::Serialize;
 
 pub(crate) use self::frontends::FirstFrontend;
-use self::{
-    diagnosis::{Fault, Step},
-    frontends::FrontendRow,
-    outage::Outage,
-    survey::Survey,
-};
+use self::{frontends::FrontendRow, survey::Survey};
 use crate::{
     context::Context,
-    local_cluster::{Name, hint_at_running_cluster, is_paused},
+    local_cluster::{LocalCluster, Name},
     output::{
         Report,
         exit::{CliError, Exit},
@@ -76,9 +69,9 @@ const DIGEST_CHARS_SHOWN: usize = 12;
 /// The width in characters at which sentences are wrapped, unless the user passes `--wide`.
 const WIDTH: usize = 80;
 
-const COLUMNS: [&str; 5] = ["PROCESS", "STATE", "ORDERS", "LAG MS", "ADDRESS"];
+const COLUMNS: [&str; 6] = ["PROCESS", "STATE", "TERM", "COMMIT", "ORDERS", "ADDRESS"];
 /// The columns that `--wide` adds, without the digest.
-const RAFT_COLUMNS: [&str; 7] = ["TERM", "LEADER", "LAST", "COMMITTED", "APPLIED", "LAG", "ACK AGE MS"];
+const RAFT_COLUMNS: [&str; 6] = ["LEADER", "LAST", "APPLIED", "LAG", "LAG MS", "ACK AGE MS"];
 
 /// What the status shows about one replica.
 #[derive(Debug, Clone, PartialEq, Serialize)]
@@ -89,8 +82,6 @@ pub struct ReplicaRow {
     /// The replica's own report. `None` if the request failed; `unreachable` then has the reason.
     pub health: Option<Health>,
     pub unreachable: Option<String>,
-    #[serde(skip)]
-    absence: Option<Absence>,
     /// Whether the replica was removed from the cluster but still believes that it votes.
     pub removed: bool,
     /// Whether the quorum can do without the replica. A rolling restart waits for this.
@@ -99,7 +90,7 @@ pub struct ReplicaRow {
     pub lag_entries: Option<u64>,
     /// For how many milliseconds the replica has been missing an entry, according to the leader.
     pub lag_ms: Option<u64>,
-    problem: Option<Fault>,
+    problem: Option<String>,
     /// The digest over the orders up to [`StatusReport::digest_number`].
     pub digest: Option<String>,
 }
@@ -118,7 +109,7 @@ pub struct StatusArgs {
     /// comma-separated list.
     #[arg(long = "frontend", value_name = "URL", value_delimiter = ',')]
     pub frontends: Vec<String>,
-    /// Also show each replica's term, log indexes and order digest, and the round trips of a healthy cluster.
+    /// Also show each replica's leader, log indexes, lag and order digest, and the round trips.
     #[arg(long)]
     pub wide: bool,
 }
@@ -143,25 +134,20 @@ pub struct StatusReport {
     /// The processes that do not respond, as `bazaar cluster` names them.
     pub silent: Vec<Name>,
     /// What the operator should do.
-    next_steps: Vec<Step>,
+    pub next_steps: Vec<String>,
     /// Warnings, for example about a disk that is almost full. Each starts with the processes that report it.
     pub warnings: Vec<String>,
-    /// The processes that do not accept our credentials.
+    /// Why each process that did not respond is absent.
     #[serde(skip)]
-    denied: Vec<Name>,
+    absent: BTreeMap<Name, Absence>,
+    /// The replica that accepts trades.
     #[serde(skip)]
-    leader: Option<ReplicaId>,
+    pub leader: Option<ReplicaId>,
     #[serde(skip)]
     wide: bool,
 }
 
 impl StatusReport {
-    /// Whether a replica reports that it is a ready leader.
-    pub(crate) fn has_leader(&self) -> bool {
-        let mut healths = self.replicas.iter().filter_map(|row| row.health.as_ref());
-        healths.any(|health| health.role == Role::Leader && health.ready)
-    }
-
     /// Fails unless the cluster is known to accept trades.
     pub(crate) fn verdict(&self) -> Result<()> {
         let (exit, what) = match self.state {
@@ -169,12 +155,16 @@ impl StatusReport {
             ClusterState::Unavailable => (Exit::Unavailable, "the cluster accepts no trades"),
             ClusterState::Unknown => (Exit::Failed, "not permitted to read the status of the replicas"),
         };
-        bail!(CliError::new(exit, format!("{what}; {}", self.step_sentences().join("; "))))
+        bail!(CliError::new(exit, format!("{what}; {}", self.next_steps.join("; "))))
     }
 
-    /// The operator's next steps, as one sentence each.
-    fn step_sentences(&self) -> Vec<String> {
-        self.next_steps.iter().map(Step::to_string).collect()
+    /// The next steps if a process is absent or a replica is not ready, and otherwise none. Right after a start, the
+    /// other steps would blame links that are still being opened.
+    pub(crate) fn steps_for_missing(&self) -> Vec<String> {
+        let works = |row: &ReplicaRow| {
+            row.health.as_ref().is_some_and(|it| it.ready && !it.isolated && it.role != Role::Learner)
+        };
+        if self.absent.is_empty() && self.replicas.iter().all(works) { Vec::new() } else { self.next_steps.clone() }
     }
 
     /// Returns the first cells of the row for the catalog or a frontend. `works` says whether the process is functional
@@ -182,12 +172,16 @@ impl StatusReport {
     fn process_cells(&self, name: Name, address: &str, problem: Option<&String>, works: bool) -> Vec<Cell> {
         let state = match problem {
             None => "ready",
-            Some(_) if self.denied.contains(&name) => outage::NOT_PERMITTED,
-            Some(_) if self.silent.contains(&name) => "down",
             Some(_) if works => "degraded",
             Some(_) => "not ready",
         };
-        vec![Cell::new(name), verdict_cell(state, problem.is_none()), "-".into(), "-".into(), address.into()]
+        self.cells_without_raft(name, state, problem.is_none(), address)
+    }
+
+    /// Returns the first cells for a process without a Raft state. `state` is shown unless the process is absent.
+    fn cells_without_raft(&self, name: Name, state: &str, is_good: bool, address: &str) -> Vec<Cell> {
+        let state = verdict_cell(self.absent.get(&name).map_or(state, |why| why.state()), is_good);
+        vec![Cell::new(name), state, "-".into(), "-".into(), "-".into(), address.into()]
     }
 
     /// Returns a table of the round trips that the processes have measured, or `None` if they have measured none.
@@ -230,17 +224,17 @@ impl Report for StatusReport {
             self.process_cells(*name, &report.address, report.problem.as_ref(), report.accepts_trades)
         });
         let mut processes = table(&header, colour);
-        for mut cells in self.replicas.iter().map(replica_cells).chain([catalog]).chain(frontends) {
+        for mut cells in self.replicas.iter().map(|row| replica_cells(self, row)).chain([catalog]).chain(frontends) {
             cells.resize(header.len(), "-".into());
             processes.add_row(cells);
         }
         let width = if self.wide { usize::MAX } else { WIDTH };
         let mut lines = vec![wrapped(&self.summary, width)];
         let faults = self.replicas.iter().filter_map(|row| row.problem.as_ref());
-        lines.extend(faults.map(|fault| wrapped(&fault.to_string(), width)));
+        lines.extend(faults.map(|fault| wrapped(fault, width)));
         let has_unapplied = |health: &Health| health.last_log_index > health.applied;
         if self.verdict().is_err()
-            && !self.has_leader()
+            && self.leader.is_none()
             && self.replicas.iter().filter_map(|row| row.health.as_ref()).any(has_unapplied)
         {
             lines.push("ORDERS may omit the newest orders until a leader has a quorum.".into());
@@ -248,10 +242,12 @@ impl Report for StatusReport {
         // Show the next steps here only if the command succeeds. Otherwise they are part of the error after the report.
         if self.verdict().is_ok() {
             // These lines are not wrapped, so that the user can copy the commands in them.
-            lines.extend(self.step_sentences());
+            lines.extend(self.next_steps.clone());
         }
         lines.extend(self.warnings.iter().map(|warning| format!("Warning from {warning}")));
-        let round_trips = self.round_trips(colour).filter(|_| self.wide || self.state != ClusterState::Healthy);
+        // Round trips help to tell which end of a faulty link is the cause. An absent process is cause enough.
+        let has_faulty_link = self.absent.is_empty() && self.findings.iter().any(|finding| finding.suspects.len() > 1);
+        let round_trips = self.round_trips(colour).filter(|_| self.wide || has_faulty_link);
         let parts = [Some(table_text(&processes)), round_trips, Some(lines.join("\n"))];
         parts.into_iter().flatten().collect::<Vec<_>>().join("\n\n")
     }
@@ -259,11 +255,10 @@ impl Report for StatusReport {
 
 /// Returns the cells of the row for a replica, including those for `--wide`. The caller truncates or pads the row to
 /// the width of the table.
-fn replica_cells(row: &ReplicaRow) -> Vec<Cell> {
-    let name = format!("replica-{}", row.id);
+fn replica_cells(report: &StatusReport, row: &ReplicaRow) -> Vec<Cell> {
+    let name = Name::Replica(row.id);
     let Some(health) = row.health.as_ref().filter(|health| !health.is_corrupt()) else {
-        let state = row.absence.as_ref().map_or("corrupt", Absence::state);
-        return vec![name.into(), verdict_cell(state, false), "-".into(), "-".into(), row.address.as_str().into()];
+        return report.cells_without_raft(name, "corrupt", false, &row.address);
     };
     let digest = row.digest.as_ref().map(|digest| digest.chars().take(DIGEST_CHARS_SHOWN).collect::<String>());
     let role = match health.role_name() {
@@ -272,55 +267,68 @@ fn replica_cells(row: &ReplicaRow) -> Vec<Cell> {
         role => role,
     };
     let rest = [
-        health.orders.to_string(),
-        or_dash(row.lag_ms),
-        row.address.clone(),
         health.term.to_string(),
+        or_dash(health.committed),
+        health.orders.to_string(),
+        row.address.clone(),
         or_dash(health.leader),
         or_dash(health.last_log_index),
-        or_dash(health.committed),
         or_dash(health.applied),
         or_dash(row.lag_entries),
+        or_dash(row.lag_ms),
         or_dash(health.quorum_ack_age_ms),
         or_dash(digest),
     ];
-    let first = [name.into(), verdict_cell(role, health.ready && !row.removed && !health.isolated)];
+    let first = [Cell::new(name), verdict_cell(role, health.ready && !row.removed && !health.isolated)];
     first.into_iter().chain(rest.map(Into::into)).collect()
 }
 
 /// Runs `bazaar status` and prints its report. Fails unless the cluster is known to accept trades.
 pub async fn run(context: &Context, args: StatusArgs) -> Result<()> {
-    let config = context.cluster()?;
     // If the client knows several frontends, this makes it switch to one that is ready, which the report then asks.
     context.frontend.choose().await;
-    let first = if context.is_default_url { FirstFrontend::Guessed } else { FirstFrontend::Expected };
-    let report = collect(context, &config, first, &args.frontends);
-    let report = context.printer.wait_for("all processes to respond", report).await;
+    let report = context.printer.wait_for("all processes to respond", of_selected(context, &args.frontends)).await?;
     let mut report = StatusReport { wide: args.wide, ..report };
-    if report.has_leader() && report.frontends.iter().all(|row| row.outage.is_some()) {
-        report.next_steps.push(Step::NameAnotherFrontend);
-    }
-    if !report.next_steps.is_empty() {
-        hint_at_running_cluster(context);
+    if !context.is_default_url
+        && report.leader.is_some()
+        && report.frontends.iter().all(|row| row.report.absence.is_some())
+    {
+        report.next_steps.push("or specify another frontend with --url".into());
     }
     context.printer.print(&report);
     report.verdict()
 }
 
 /// Prints what is wrong with the cluster and how to bring it back, for another command that cannot go on. Prints
-/// nothing if there is nothing to do, if the output is JSON, or if the default configuration may describe another
-/// cluster than `--url`.
+/// nothing if the output is JSON, or if the default configuration may describe another cluster than `--url`.
 pub(crate) async fn explain_outage(context: &Context) {
-    let is_wanted = context.printer.format == Format::Table && context.is_config_intended();
-    let Some(config) = context.cluster().ok().filter(|_| is_wanted) else { return };
-    let report = collect(context, &config, FirstFrontend::Guessed, &[]).await;
-    // Without the operator's credentials, the report would only be about those.
-    if report.next_steps.is_empty() || !report.denied.is_empty() {
-        return;
+    if context.printer.format == Format::Table
+        && context.is_config_intended()
+        && let Ok(report) = of_selected(context, &[]).await
+        && !report.next_steps.is_empty()
+        // Without the operator's credentials, the report would only be about those.
+        && !report.absent.values().any(|why| matches!(why, Absence::Denied(_)))
+    {
+        print_note(&format!("status: {}", report.summary));
+        report.next_steps.iter().for_each(|step| print_note(&format!("hint: {step}")));
     }
-    hint_at_running_cluster(context);
-    print_note(&format!("status: {}", report.summary));
-    report.step_sentences().iter().for_each(|step| print_note(&format!("hint: {step}")));
+}
+
+/// Builds the report of the cluster that the global flags select, wherever it runs.
+async fn of_selected(context: &Context, more_frontends: &[String]) -> Result<StatusReport> {
+    let local = LocalCluster::find(context);
+    if let Some(local) = local.as_ref().filter(|_| context.is_default_url && more_frontends.is_empty()) {
+        return of_local(local).await;
+    }
+    let first = if context.is_default_url { FirstFrontend::Guessed } else { FirstFrontend::Expected };
+    Ok(collect(context, &context.cluster()?, local.as_ref(), first, more_frontends).await)
+}
+
+/// Builds the report of a local cluster, which knows how many frontends it should have.
+pub(crate) async fn of_local(cluster: &LocalCluster) -> Result<StatusReport> {
+    let config = cluster.context.cluster()?;
+    let urls = cluster.frontend_urls(&config).await?;
+    Ok(collect(&cluster.context.at(&urls[0])?, &config, Some(cluster), FirstFrontend::Expected, &urls[1..]).await)
 }
 
 /// Asks every process for its state, and builds the report. `more_frontends` has the URLs of frontends that must
@@ -328,62 +336,53 @@ pub(crate) async fn explain_outage(context: &Context) {
 pub(crate) async fn collect(
     context: &Context,
     config: &ClusterConfig,
+    local: Option<&LocalCluster>,
     first: FirstFrontend,
     more_frontends: &[String],
 ) -> StatusReport {
-    let survey = Survey::take(context, config, first, more_frontends).await;
-    let catalog = survey.catalog.as_ref().map(outage::reason);
+    let survey = Survey::take(context, config, local, first, more_frontends).await;
+    let overview = &survey.overview;
     let frontends: Vec<_> = survey.frontends.iter().map(|row| row.report.clone()).collect();
-    let ClusterHealth { state, summary, findings, better_leader, blocker, leader_last } =
-        assess(&survey.reports, survey.catalog.as_ref().map(outage::catalog_problem).as_ref(), &frontends);
-    let outages = diagnosis::outages(&survey);
-    let mut next_steps = diagnosis::next_steps(blocker, &outages);
-    for step in &mut next_steps {
-        // Over the network, a paused process looks like a broken link.
-        if let Step::Restart(name) = *step
-            && is_paused(context, name)
-        {
-            *step = Step::Resume(name);
-        }
-        if let Step::ChooseCluster(Name::Replica(id)) = *step
-            && let Some(own) = healths(&survey.reports).find(|health| health.id == id)
-            && let Some((own, main)) = own.cluster_id.as_ref().zip(main_cluster(&survey.reports))
-            && let Some(specific) = diagnosis::step_after_restore(id, own, main, blocker)
-        {
-            *step = specific;
-        }
-    }
-    next_steps.dedup();
-    next_steps.extend(better_leader.map(Step::Transfer));
-    next_steps.extend(diagnosis::frontend_steps(&survey, blocker));
-    let rows = survey.replicas.iter().zip(&survey.reports).zip(&survey.digests);
+    let ClusterHealth { state, summary, findings, next_steps, blocker } =
+        assess(overview, survey.catalog.as_ref(), &frontends);
+    let leader = overview.ready_leader();
+    let rows = survey.replicas.iter().zip(overview.reports()).zip(&survey.digests);
     let rows = rows.map(async |((replica, report), digest)| {
-        let mut row = ReplicaRow::new(report, replica.service().to_string(), leader_last);
-        row.can_restart = can_restart(&survey.reports, row.id);
+        let mut row = ReplicaRow::new(report, replica.service().to_string(), leader.and_then(|it| it.last_log_index));
+        row.can_restart = can_restart(overview, row.id);
         row.digest.clone_from(digest);
         row.lag_ms = survey.member(row.id).and_then(|member| member.lag_ms);
         if let Ok(health) = &report.health {
-            row.removed = is_removed(health, &survey.voters);
-            row.problem = diagnosis::fault(&survey, blocker, replica, health).await;
+            row.removed = overview.is_removed(health);
+            row.problem = wording::fault(&survey, blocker, replica, health).await;
         }
         row
     });
     let replicas = join_all(rows).await;
-    let leader = newest_leader(&survey.reports);
+    let mut absent = BTreeMap::new();
+    absent.extend(replicas.iter().filter_map(|row| Some((Name::Replica(row.id), overview.absence(row.id)?.clone()))));
+    absent.extend(survey.frontends.iter().filter_map(|row| Some((row.name, row.report.absence.clone()?))));
+    let catalog = survey.catalog.as_ref().map(|problem| match problem {
+        CatalogProblem::Absent(why) => {
+            absent.insert(Name::Catalog, why.clone());
+            why.reason().to_owned()
+        }
+        CatalogProblem::NotReady(reason) => reason.clone(),
+    });
     StatusReport {
         replicas,
         digest_number: survey.digest_number,
         catalog_address: config.catalog.service.to_string(),
         catalog,
-        catalog_link: leader.and_then(|health| health.catalog.clone()),
+        catalog_link: overview.leader().and_then(|health| health.catalog.clone()),
+        next_steps: next_steps.iter().map(|step| wording::advice(step, &survey, local)).collect(),
         frontends: survey.frontends,
         state,
         summary,
         findings,
-        silent: diagnosis::processes_with(&outages, &[Outage::Stopped, Outage::Silent]),
-        denied: diagnosis::processes_with(&outages, &[Outage::NotPermitted]),
-        next_steps,
-        warnings: wording::warnings(&survey.reports),
+        silent: absent.iter().filter(|(_, why)| !matches!(why, Absence::Denied(_))).map(|(name, _)| *name).collect(),
+        absent,
+        warnings: wording::warnings(overview),
         leader: leader.map(|health| health.id),
         wide: false,
     }
@@ -398,7 +397,6 @@ impl ReplicaRow {
             address,
             health: report.health.as_ref().ok().cloned(),
             unreachable: report.health.as_ref().err().map(|why| why.reason().to_owned()),
-            absence: report.health.as_ref().err().cloned(),
             removed: false,
             can_restart: false,
             lag_entries: leader_last.zip(applied).map(|(leader, own)| leader.saturating_sub(own)),
@@ -411,12 +409,14 @@ impl ReplicaRow {
 
 #[cfg(test)]
 mod tests {
+    use bazaar_protocol::{api::ServiceAddress, status::health::Overview};
+
     use super::{survey::digest_number, *};
 
     fn report(id: ReplicaId, orders: u64) -> ReplicaReport {
         let text = serde_json::json!({
             "id": id, "role": "follower", "leader": 1, "term": 5, "ready": true, "quorum_ack_age_ms": null,
-            "last_log_index": 9, "committed": 9, "applied": 9, "orders": orders,
+            "last_log_index": 9, "committed": 123_456_789, "applied": 9, "orders": orders,
             "cluster_version": 1, "binary_version": 1, "corrupt_copies": 0, "uptime_ms": 9000,
         });
         ReplicaReport { id, health: Ok(serde_json::from_value(text).unwrap()), leads_for: None }
@@ -424,9 +424,11 @@ mod tests {
 
     #[test]
     fn digests_cover_the_orders_of_all_voters_that_have_any() {
-        let reports = [report(1, 12), report(2, 0), report(3, 10), report(4, 7)];
-        assert_eq!(digest_number(&reports, &[1, 2, 3].into()), 10);
-        assert_eq!(digest_number(&reports[1..2], &[2].into()), 0);
+        let mut reports = [report(1, 12), report(2, 0), report(3, 10), report(4, 7)];
+        reports[0].health.as_mut().unwrap().voters =
+            [1, 2, 3].map(|id| ServiceAddress { id, service: "a:1".into() }).into();
+        assert_eq!(digest_number(&Overview::new(reports.to_vec())), 10);
+        assert_eq!(digest_number(&Overview::new(reports[1..2].to_vec())), 0);
     }
 
     #[test]
@@ -450,27 +452,25 @@ mod tests {
                        catalog: refused"
                 .into(),
             findings: Vec::new(),
-            denied: Vec::new(),
+            absent: [(Name::Replica(2), Absence::Denied(String::new()))].into(),
             silent: vec![Name::Replica(2), Name::Catalog],
-            next_steps: vec![Step::CheckReplicas],
+            next_steps: vec!["start replica-2".into()],
             warnings: Vec::new(),
             wide: false,
         };
         let text = status.to_text(false);
         assert!(text.lines().all(|line| line.chars().count() <= WIDTH), "{text}");
-        assert!(text.contains("192.168.100.102:16006") && !text.contains("COMMITTED"), "{text}");
+        assert!(text.contains("192.168.100.102:16006") && !text.contains("APPLIED"), "{text}");
+        assert!(text.contains(" 5     123456789  123456789 "), "{text}");
         assert!(!text.contains("ORDERS may omit"), "{text}");
         status.replicas[0].health.as_mut().unwrap().applied = Some(8);
         assert!(!status.to_text(false).contains("ORDERS may omit"), "a leader exists, but could not be asked");
         status.state = ClusterState::Unavailable;
         assert!(status.to_text(false).contains("ORDERS may omit"));
-        status.replicas[0].health.as_mut().unwrap().role = Role::Leader;
+        status.leader = Some(1);
         assert!(!status.to_text(false).contains("ORDERS may omit"));
         status.wide = true;
         let text = status.to_text(false);
-        assert!(
-            text.contains("COMMITTED") && text.contains("abababababab") && text.contains(&status.summary),
-            "{text}"
-        );
+        assert!(text.contains("APPLIED") && text.contains("abababababab") && text.contains(&status.summary), "{text}");
     }
 }

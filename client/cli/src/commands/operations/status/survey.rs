@@ -1,44 +1,40 @@
 //! Asks all processes of a cluster for their state.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bazaar_protocol::{
     ReplicaId,
-    api::{Health, MemberView, Role},
+    api::MemberView,
     config::ClusterConfig,
     status::{
         frontends::find,
-        health::{ReplicaReport, newest_leader, voters},
+        health::{Absence, CatalogProblem, Overview, Process},
     },
 };
 use bazaar_runtime::Caller;
 use futures::future::{join_all, join4};
 
-use super::{
-    frontends::{self, FirstFrontend, FrontendRow},
-    outage::{Outage, absence, settled},
-};
+use super::frontends::{self, FirstFrontend, FrontendRow};
 use crate::{
-    api::admin::{Replica, catalog_frontends, ready},
+    api::{
+        admin::{Replica, catalog_frontends, ready},
+        health::{self, absence, reason, settled},
+    },
     context::Context,
-    output::exit::Failure,
+    local_cluster::{LocalCluster, Name},
 };
 
-/// The responses of all processes. `replicas`, `reports`, `outages` and `digests` have one element for each replica, in
-/// the same order.
+/// The responses of all processes. `replicas`, `digests` and the overview's reports are in the same order.
 pub(super) struct Survey {
     pub(super) replicas: Vec<Replica>,
-    pub(super) reports: Vec<ReplicaReport>,
-    /// What each replica's own response shows, before it is compared with the responses of the others.
-    pub(super) outages: Vec<Option<Outage>>,
+    pub(super) overview: Overview,
     /// Each replica's digest over the orders up to `digest_number`.
     pub(super) digests: Vec<Option<String>>,
     pub(super) digest_number: u64,
-    pub(super) voters: BTreeSet<ReplicaId>,
     /// The members as the leader reports them. Empty if no ready leader responds.
     pub(super) members: Vec<MemberView>,
     /// Why the catalog is not ready, or `None` if it is ready.
-    pub(super) catalog: Option<Failure>,
+    pub(super) catalog: Option<CatalogProblem>,
     pub(super) frontends: Vec<FrontendRow>,
 }
 
@@ -47,33 +43,39 @@ impl Survey {
     pub(super) async fn take(
         context: &Context,
         config: &ClusterConfig,
+        local: Option<&LocalCluster>,
         first: FirstFrontend,
         more_frontends: &[String],
     ) -> Self {
         let caller = context.frontend.caller();
+        let is_paused = |name| local.is_some_and(|local| local.is_paused(name));
         let mut replicas = Replica::all(config, caller);
+        replicas.iter_mut().for_each(|replica| replica.is_paused = is_paused(Name::Replica(replica.id)));
         let catalog_url = caller.url(&config.catalog.service, "");
         let catalog = settled(|| ready(caller, &catalog_url));
         let at_catalog = catalog_frontends(caller, &config.catalog.service);
         let urls = std::iter::once(context.frontend.url()).chain(more_frontends.iter().map(String::as_str));
         let ask = async |url: String| (url.clone(), settled(|| ready(caller, &url)).await);
         let asked = join_all(urls.map(|url| ask(url.to_owned())));
-        let healths = replicas.iter().map(|replica| settled(|| replica.health()));
-        let (mut healths, catalog, at_catalog, mut asked) = join4(join_all(healths), catalog, at_catalog, asked).await;
-        let added = unconfigured(config, caller, &healths);
-        healths.extend(join_all(added.iter().map(Replica::health)).await);
+        let (configured, catalog, at_catalog, mut asked) =
+            join4(health::overview(&replicas), catalog, at_catalog, asked).await;
+        let catalog = catalog.err().map(|failure| match absence(&failure, is_paused(Name::Catalog)) {
+            Some(why) => CatalogProblem::Absent(why),
+            None => CatalogProblem::NotReady(reason(&failure)),
+        });
+        let added = unconfigured(config, caller, &configured);
+        let overview = Overview::new([configured.reports(), health::overview(&added).await.reports()].concat());
         replicas.extend(added);
-        let members = members(&replicas, &healths).await;
-        let outages: Vec<Option<Outage>> = healths.iter().map(Outage::of_replica).collect();
-        let reports: Vec<ReplicaReport> =
-            replicas.iter().zip(healths).map(|(replica, health)| report(replica.id, health)).collect();
-        let voters = voters(&reports);
-        let digest_number = digest_number(&reports, &voters);
-        let digests = digests(&replicas, &reports, digest_number).await;
+        let leader = overview.ready_leader().map(|leader| leader.id);
+        let members = match replicas.iter().find(|replica| Some(replica.id) == leader) {
+            Some(leader) => leader.members().await.map(|list| list.members).unwrap_or_default(),
+            None => Vec::new(),
+        };
+        let digest_number = digest_number(&overview);
+        let digests = digests(&replicas, &overview, digest_number).await;
 
-        let known = find(&reports, at_catalog.as_deref().ok());
-        let is_refused = outages.contains(&Some(Outage::NotPermitted));
-        let leader = newest_leader(&reports).filter(|leader| leader.ready).map(|leader| leader.id);
+        let known = find(&overview, at_catalog.as_deref().ok());
+        let is_refused = overview.reports().iter().any(|report| matches!(report.health, Err(Absence::Denied(_))));
         if is_refused && leader.is_none() {
             // If a replica that rejects our credentials leads, only the frontends can say whether trades commit.
             let urls = known.iter().map(|frontend| caller.url(&frontend.address, ""));
@@ -84,9 +86,27 @@ impl Survey {
         if first == FirstFrontend::Guessed && is_refused {
             // The replicas rejected our credentials, so we do not know where frontends should run. Do not report a
             // frontend as stopped only because none runs at the guessed URL.
-            frontends.retain(|row| row.url != context.frontend.url() || row.outage != Some(Outage::Stopped));
+            frontends.retain(|row| {
+                row.url != context.frontend.url() || !matches!(row.report.absence, Some(Absence::Down(_)))
+            });
         }
-        Self { replicas, reports, outages, digests, digest_number, voters, members, catalog: catalog.err(), frontends }
+        for row in frontends.iter_mut().filter(|row| row.report.absence.is_some() && is_paused(row.name)) {
+            row.report.absence = Some(Absence::Paused);
+        }
+        Self { replicas, overview, digests, digest_number, members, catalog, frontends }
+    }
+
+    /// The name of a process in the table, which is also its name for `bazaar cluster`.
+    pub(super) fn name(&self, process: &Process) -> Name {
+        match process {
+            Process::Replica(id) => Name::Replica(*id),
+            Process::Catalog => Name::Catalog,
+            Process::Frontend(address) => self
+                .frontends
+                .iter()
+                .find(|row| row.report.address == *address)
+                .map_or(Name::Frontend(1), |row| row.name),
+        }
     }
 
     /// Returns what the leader reports about a replica, if anything.
@@ -97,8 +117,8 @@ impl Survey {
 
 /// Returns the voters that the replicas know of but that are missing from the configuration. They were added after it
 /// was written.
-fn unconfigured(config: &ClusterConfig, caller: &Caller, healths: &[Result<Health, Failure>]) -> Vec<Replica> {
-    let known = healths.iter().flatten().flat_map(|health| &health.voters);
+fn unconfigured(config: &ClusterConfig, caller: &Caller, overview: &Overview) -> Vec<Replica> {
+    let known = overview.healths().flat_map(|health| &health.voters);
     let by_id: BTreeMap<ReplicaId, Replica> = known
         .filter(|voter| config.replica(voter.id).is_err())
         .filter_map(|voter| Some((voter.id, Replica::of_voter(voter, caller)?)))
@@ -106,34 +126,16 @@ fn unconfigured(config: &ClusterConfig, caller: &Caller, healths: &[Result<Healt
     by_id.into_values().collect()
 }
 
-/// Turns the response of replica `id` to a health request into the report from which the cluster's state is assessed.
-fn report(id: ReplicaId, health: Result<Health, Failure>) -> ReplicaReport {
-    ReplicaReport { id, health: health.map_err(|failure| absence(&failure)), leads_for: None }
-}
-
-/// Asks a ready leader for the members and their lag. Returns an empty list if there is none, or if the request fails.
-async fn members(replicas: &[Replica], healths: &[Result<Health, Failure>]) -> Vec<MemberView> {
-    let leads = |health: &Result<Health, Failure>| {
-        health.as_ref().is_ok_and(|health| health.role == Role::Leader && health.ready)
-    };
-    let Some((leader, _)) = replicas.iter().zip(healths).find(|(_, health)| leads(health)) else { return Vec::new() };
-    leader.members().await.map(|members| members.members).unwrap_or_default()
-}
-
 /// Returns the number of orders that all responding voters have, so that their digests can be compared. Ignores voters
 /// without orders, because a digest over no orders would say nothing about the other voters.
-pub(super) fn digest_number(reports: &[ReplicaReport], voters: &BTreeSet<ReplicaId>) -> u64 {
-    let voting = reports.iter().filter(|report| voters.contains(&report.id));
-    voting
-        .filter_map(|report| Some(report.health.as_ref().ok()?.orders))
-        .filter(|orders| *orders > 0)
-        .min()
-        .unwrap_or(0)
+pub(super) fn digest_number(overview: &Overview) -> u64 {
+    let voting = overview.healths().filter(|health| overview.voters().contains(&health.id));
+    voting.map(|health| health.orders).filter(|orders| *orders > 0).min().unwrap_or(0)
 }
 
 /// Asks each replica that has responded for its digest over the orders up to `number`.
-async fn digests(replicas: &[Replica], reports: &[ReplicaReport], number: u64) -> Vec<Option<String>> {
-    let digests = replicas.iter().zip(reports).map(async |(replica, report)| match report.health {
+async fn digests(replicas: &[Replica], overview: &Overview, number: u64) -> Vec<Option<String>> {
+    let digests = replicas.iter().zip(overview.reports()).map(async |(replica, report)| match report.health {
         Ok(_) => replica.digest(number).await.ok().map(|view| view.digest),
         Err(_) => None,
     });

@@ -1,118 +1,96 @@
 //! The sentences for faults, next steps and warnings. The text output and the JSON output use the same sentences.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    fmt,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use bazaar_protocol::{
-    api::LOST_CLUSTER_HINT,
-    status::health::{ReplicaReport, healths},
+    api::Health,
+    status::health::{Blocker, NextStep, Overview, Process},
 };
-use serde::{Serialize, Serializer};
 
-use super::diagnosis::{Fault, Step};
+use super::survey::Survey;
 use crate::{
-    local_cluster::{Verb, command_line},
+    api::admin::Replica,
+    local_cluster::{LocalCluster, Name, Verb, command_line},
     output::hint,
 };
 
-impl fmt::Display for Fault {
-    /// Writes the sentence that describes this fault to the operator.
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::OlderBinary(id) => write!(f, "replica {id} runs an older release than the others; upgrade it"),
-            Self::Reported(problem) => f.write_str(problem),
-            Self::Repaired(id) => write!(
-                f,
-                "replica {id} was repaired; check its disk, then delete the corrupt-N subdirectories of its data directory"
-            ),
-            Self::NotReady(id, failure) => write!(f, "replica {id} is not ready: {failure}"),
+/// Says what to do, with a command to paste if there is one. `local` is the cluster, if it runs on this machine.
+pub(super) fn advice(step: &NextStep, survey: &Survey, local: Option<&LocalCluster>) -> String {
+    let name = |process: &Process| survey.name(process);
+    let what = step.sentence(|process| name(process).to_string());
+    let controls = |name| local.is_some_and(|local| local.controls(name));
+    // If the replicas run on other directories, `bazaar cluster start` would start a second cluster beside them.
+    let can_start = hint::is_local() && (local.is_some() || survey.overview.healths().next().is_none());
+    let command = match step {
+        NextStep::Start(_) if can_start => hint::command("cluster start").to_string(),
+        NextStep::Restart(process) if controls(name(process)) => command_line(Verb::Restart, name(process)),
+        NextStep::Start(_) | NextStep::Restart(_) if hint::is_local() => return format!("{what} by hand, as before"),
+        NextStep::Start(_) | NextStep::Restart(_) => return format!("{what} {}", hint::BY_THE_GUIDE),
+        NextStep::Resume(process) => command_line(Verb::Resume, name(process)),
+        NextStep::Heal(id) => command_line(Verb::Heal, Name::Replica(*id)),
+        NextStep::Init | NextStep::FindLostCluster if local.is_some_and(|it| it.directory.is_bootstrapped()) => {
+            let reset = hint::command("cluster reset");
+            return format!("if the replicas' data is gone, restore a backup, or start over with: {reset}");
         }
-    }
-}
-
-impl fmt::Display for Step {
-    /// Writes the sentence that tells the operator how to take this step.
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Init => {
-                let init = hint::command("init");
-                write!(f, "check that their disks are mounted; if the cluster is new, create it with: {init}")
-            }
-            Self::FindLostCluster => f.write_str(LOST_CLUSTER_HINT),
-            Self::FixCredentials => f.write_str(
-                "use the operator's configuration (--config) as a user who can read its key, or set --ca, \
-                 --certificate and --certificate-key; if only some processes refuse, check their clocks and \
-                 certificates",
-            ),
-            Self::Start(names) => {
-                let names: Vec<String> = names.iter().map(ToString::to_string).collect();
-                write!(f, "start {}, for example {}", names.join(", "), hint::control(hint::command("cluster start")))
-            }
-            Self::Restart(name) => {
-                let restart = hint::control(command_line(Verb::Restart, *name));
-                write!(f, "check the network to {name}, or restart it {restart}")
-            }
-            Self::Resume(name) => write!(f, "{name} is paused; resume it with: {}", command_line(Verb::Resume, *name)),
-            Self::Heal(name) => write!(f, "reconnect {name} with: {}", command_line(Verb::Heal, *name)),
-            Self::Replace(id) => {
-                let replace = hint::command(format!("members replace {id}"));
-                write!(f, "if replica-{id} has lost its data, run: {replace}")
-            }
-            Self::Add(id) => {
-                write!(f, "to give replica-{id} a vote, run: {}", hint::command(format!("members add {id}")))
-            }
-            Self::ChooseCluster(name) => write!(
-                f,
-                "{name} and another replica have the data of different clusters; find out which is the current one, \
-                 and start all with its directories"
-            ),
-            Self::FinishRestore => {
-                write!(f, "a restore is not finished; run the same {} command again", hint::quoted("restore"))
-            }
-            Self::FinishOrAbandon(id, cluster) => {
-                write!(f, "{}, or abandon it with: {}", Self::FinishRestore, hint::replace_old(*id, cluster))
-            }
-            Self::ReplaceOld(id, cluster) => {
-                write!(f, "replica-{id} missed the restore; replace it with: {}", hint::replace_old(*id, cluster))
-            }
-            Self::Recover => {
-                let help = hint::help("recover");
-                write!(f, "too many replicas have no usable data; check that their disks are mounted, or see: {help}")
-            }
-            Self::MakeSpace => f.write_str("free up disk space; trades then resume automatically"),
-            Self::CheckReplicas => f.write_str("check the network between the replicas, and their disks"),
-            Self::AwaitLeader => write!(f, "if no leader is ready in a few seconds, {}", Self::CheckReplicas),
-            Self::Transfer(id) => {
-                let transfer = hint::command(format!("members transfer {id}"));
-                write!(f, "the leader's host or network may be the cause; if this persists, run: {transfer}")
-            }
-            Self::CheckFrontend(address) => write!(f, "check frontend {address} and its network"),
-            Self::NameAnotherFrontend => f.write_str("or specify another frontend with --url"),
+        NextStep::Init => hint::command("init").to_string(),
+        NextStep::FinishOrAbandon(id, old) | NextStep::ReplaceOld(id, old) => hint::replace_old(*id, old).to_string(),
+        NextStep::Replace(id) => hint::command(format!("members replace {id}")).to_string(),
+        NextStep::ReplaceCorrupt(id) if controls(Name::Replica(*id)) => {
+            hint::command(format!("cluster replace {id}")).to_string()
         }
-    }
+        NextStep::ReplaceCorrupt(_) => return format!("{what}; see: {}", hint::help("members replace")),
+        NextStep::Add(id) => hint::command(format!("members add {id}")).to_string(),
+        NextStep::Transfer(id) => hint::command(format!("members transfer {id}")).to_string(),
+        NextStep::Recover => hint::help("recover").to_string(),
+        _ => return what,
+    };
+    format!("{what} with: {command}")
 }
 
-impl Serialize for Fault {
-    /// Serializes the fault as the same sentence that the text output shows.
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_str(self)
+/// Returns what is wrong with a replica that has responded with `health`. If the replica is not ready and the survey
+/// does not show why, asks the replica for the reason.
+pub(super) async fn fault(
+    survey: &Survey,
+    blocker: Option<Blocker>,
+    replica: &Replica,
+    health: &Health,
+) -> Option<String> {
+    let id = replica.id;
+    // Check the version first, because an older release can be the reason why the leader does not reach the replica.
+    if survey.overview.healths().any(|other| other.binary_version > health.binary_version) {
+        return Some(format!("replica {id} runs an older release than the others; upgrade it"));
     }
-}
-
-impl Serialize for Step {
-    /// Serializes the step as the same sentence that the text output shows.
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_str(self)
+    // Report no fault for an isolated replica. The cluster summary already mentions the isolation, and the
+    // replica's other problems follow from that.
+    if health.isolated {
+        return None;
     }
+    // Prefer the leader's description of the problem, unless the replica is corrupt. In that case the leader knows only
+    // that the replica does not respond, so the replica itself is asked below.
+    if !health.is_corrupt()
+        && let Some(problem) = survey.member(replica.id).and_then(|member| member.problem.clone())
+    {
+        return Some(problem);
+    }
+    if health.ready && health.corrupt_copies > 0 {
+        return Some(format!(
+            "replica {id} was repaired; check its disk, then delete the corrupt-N subdirectories of its data directory"
+        ));
+    }
+    // Without a quorum no replica is ready, and the cluster summary gives the cause. So report only a
+    // corrupt replica in that case.
+    let lacks_quorum = matches!(blocker, Some(Blocker::Quorum | Blocker::Stalled | Blocker::LostCluster));
+    if health.ready || health.has_no_data() || (lacks_quorum && !health.is_corrupt()) {
+        return None;
+    }
+    Some(format!("replica {id} is not ready: {}", replica.ready().await.err()?))
 }
 
 /// Returns one line for each distinct warning, prefixed with the processes that report it. Every replica
 /// forwards the warnings of the frontends and the catalog, so the reports contain duplicates.
-pub(super) fn warnings(reports: &[ReplicaReport]) -> Vec<String> {
+pub(super) fn warnings(overview: &Overview) -> Vec<String> {
     let own = BTreeMap::from([("this command".to_owned(), bazaar_runtime::telemetry::warnings::all())]);
-    let heard = healths(reports).flat_map(|health| &health.warnings);
+    let heard = overview.healths().flat_map(|health| &health.warnings);
     let mut processes: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for (process, texts) in heard.chain(&own) {
         for text in texts {

@@ -22,10 +22,7 @@ use std::{
 use anyhow::{Context as _, Result, bail, ensure};
 use bazaar_protocol::{
     ReplicaId,
-    api::{
-        Role,
-        restore::{RestorePlan, SwitchRequest, UploadQuery},
-    },
+    api::restore::{RestorePlan, SwitchRequest, UploadQuery},
     config::ClusterConfig,
 };
 use bazaar_shop::Timestamp;
@@ -42,7 +39,10 @@ use self::{
     upload::{Backup, Failures},
 };
 use crate::{
-    api::admin::{Replica, ready},
+    api::{
+        admin::{Replica, ready},
+        health::overview,
+    },
     context::Context,
     output::{
         exit::{CliError, Exit, Failure, with_hint},
@@ -272,13 +272,10 @@ impl Restore<'_> {
 
     /// Waits until the cluster of `plan` has a leader, and the `switched` replicas are back. Returns the last survey.
     async fn wait_started(&self, plan: &RestorePlan, switched: &[ReplicaId]) -> Result<Vec<Seen>> {
-        let leads = async |replica: &Replica| {
-            let health = replica.health().await;
-            health
-                .is_ok_and(|it| it.role == Role::Leader && it.ready && it.cluster_id.as_ref() == Some(&plan.cluster_id))
-        };
         let started = Instant::now();
-        while !join_all(self.replicas.iter().map(leads)).await.contains(&true) {
+        while overview(&self.replicas).await.ready_leader().and_then(|it| it.cluster_id.as_ref())
+            != Some(&plan.cluster_id)
+        {
             ensure!(started.elapsed() < START_TIMEOUT, unfinished("the new cluster has no leader"));
             sleep(PAUSE).await;
         }

@@ -1,7 +1,8 @@
 //! Decides which cluster a command targets: its configuration file, and the data directory of a local cluster.
 //!
 //! `--config` and `--data` each imply the other, so that no command combines the configuration of one cluster with the
-//! processes of another. With neither, a command targets the cluster of its checkout.
+//! processes of another. With neither, a command targets the cluster of its checkout. A server that is started by hand
+//! finds its configuration and its data in the same way.
 
 use std::{
     env, fs,
@@ -20,11 +21,11 @@ const CONFIG_INSTALLED: &str = "/etc/bazaar/cluster.toml";
 const CHECKOUT_VARIABLE: &str = "BAZAAR_CHECKOUT";
 /// The file in a data directory that records the configuration with which the cluster was last started. A relative path
 /// in it is resolved against the data directory's parent, so that it stays valid when a checkout is copied or moved.
-pub(crate) const CONFIG_NOTE: &str = "run/config";
+pub const CONFIG_NOTE: &str = "run/config";
 
 /// Chooses the configuration file for a command without `--config`. That is the file with which the cluster in `data`
 /// was last started, or else that of the checkout of `scripts/cluster`, or else the nearest one. It may not exist.
-pub(crate) fn implied_config(data: Option<&Path>, has_url: bool) -> PathBuf {
+pub fn implied_config(data: Option<&Path>, has_url: bool) -> PathBuf {
     let of_script = || Some(Path::new(&env::var_os(CHECKOUT_VARIABLE)?).join(CONFIG_DEFAULT));
     data.and_then(config_of).or_else(of_script).unwrap_or_else(|| nearest_config(has_url))
 }
@@ -33,7 +34,7 @@ pub(crate) fn implied_config(data: Option<&Path>, has_url: bool) -> PathBuf {
 /// contains this binary, and then in `/etc/bazaar`.
 ///
 /// With `--url` (`has_url`), the cluster is already identified, so parent directories are not searched.
-pub(crate) fn nearest_config(has_url: bool) -> PathBuf {
+pub fn nearest_config(has_url: bool) -> PathBuf {
     if Path::new(CONFIG_DEFAULT).exists() {
         return CONFIG_DEFAULT.into();
     }
@@ -52,19 +53,19 @@ pub(crate) fn nearest_config(has_url: bool) -> PathBuf {
 }
 
 /// Whether the configuration is in the directory that the package, Compose and Kubernetes use.
-pub(crate) fn is_installed(config: &Path) -> bool {
+pub fn is_installed(config: &Path) -> bool {
     std::path::absolute(config).is_ok_and(|config| config.parent() == Path::new(CONFIG_INSTALLED).parent())
 }
 
 /// The configuration with which the cluster in `data` was last started.
-pub(crate) fn config_of(data: &Path) -> Option<PathBuf> {
+pub fn config_of(data: &Path) -> Option<PathBuf> {
     let noted = fs::read_to_string(data.join(CONFIG_NOTE)).ok()?;
     Some(resolved(data).parent()?.join(noted))
 }
 
 /// Chooses the data directory for a command without `--data`. It is called `data` and is next to the configuration
 /// file, or next to the file's directory if that is called `config`.
-pub(crate) fn implied_data(config: &Path) -> PathBuf {
+pub fn implied_data(config: &Path) -> PathBuf {
     // Data does not belong in /etc. So with the installed configuration, use `data` in the current directory.
     if config == Path::new(CONFIG_INSTALLED) {
         return "data".into();
@@ -78,7 +79,7 @@ pub(crate) fn implied_data(config: &Path) -> PathBuf {
 
 /// Makes a path absolute and resolves its symbolic links. Unlike `canonicalize`, this also works if the path does not
 /// exist.
-pub(crate) fn resolved(path: &Path) -> PathBuf {
+pub fn resolved(path: &Path) -> PathBuf {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     match (path.canonicalize(), path.parent(), path.file_name()) {
         (Ok(found), ..) => found,

@@ -1,0 +1,175 @@
+//! Asks the replicas for their health, and builds the [`Overview`] from which commands take the leader and the quorum.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, bail};
+use bazaar_protocol::{
+    ErrorKind, ReplicaId,
+    api::Health,
+    status::health::{Absence, Overview, ReplicaReport},
+};
+use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
+
+use super::{
+    OUTAGE_TIMEOUT,
+    admin::{Replica, must_be_permitted},
+};
+use crate::output::{
+    Printer,
+    exit::{CliError, Exit, Failure, with_hint},
+    hint,
+};
+
+/// How long a killed process may take to exit.
+const EXIT_TIME: Duration = Duration::from_millis(100);
+/// Maximum number of retries after a broken connection.
+const RETRIES_MAX: usize = 4;
+/// How long to wait until all replicas are up to date, while they respond and have a leader.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// A replica counts as caught up if it has applied all but this many entries of the leader's log.
+const LAG_ENTRIES_MAX: u64 = 100;
+
+/// Asks all `replicas` at once, and waits for each of them, for up to two seconds.
+pub async fn overview(replicas: &[Replica]) -> Overview {
+    combine(replicas, ask(replicas).await)
+}
+
+/// Like [`overview`], but fails if the replicas deny access.
+pub async fn permitted_overview(replicas: &[Replica]) -> Result<Overview, CliError> {
+    let responses = ask(replicas).await;
+    must_be_permitted(&responses)?;
+    Ok(combine(replicas, responses))
+}
+
+async fn ask(replicas: &[Replica]) -> Vec<Result<Health, Failure>> {
+    let ask = async |it: &Replica| if it.is_paused { Err(Failure::Timeout) } else { settled(|| it.health()).await };
+    join_all(replicas.iter().map(ask)).await
+}
+
+fn combine(replicas: &[Replica], responses: Vec<Result<Health, Failure>>) -> Overview {
+    let reports = replicas.iter().zip(responses).map(|(replica, response)| {
+        let why = |failure| absence(&failure, replica.is_paused).unwrap_or_else(|| Absence::Down(reason(&failure)));
+        ReplicaReport { id: replica.id, health: response.map_err(why), leads_for: None }
+    });
+    Overview::new(reports.collect())
+}
+
+/// Returns the first replica to respond that it accepts trades, or else why there is none.
+///
+/// Unlike [`overview`], this does not wait for a replica that hangs. In return it cannot compare terms, so for a moment
+/// after an election it may name the old leader.
+pub async fn first_leader(replicas: &[Replica]) -> Result<&Replica, String> {
+    let mut why = "there is no leader".to_owned();
+    let mut healths: FuturesUnordered<_> = replicas.iter().map(async |it| (it, it.health().await)).collect();
+    while let Some((replica, health)) = healths.next().await {
+        match health {
+            Ok(health) if health.accepts_trades() => return Ok(replica),
+            Err(failure) if failure.is_denied() => {
+                why = format!("replica {} may be the leader: {}", replica.id, with_hint(&failure))
+            }
+            Ok(_) | Err(_) => {}
+        }
+    }
+    Err(why)
+}
+
+/// Fails if `bazaar cluster isolate` has cut off one of the replicas. Commands check this before they wait for all
+/// replicas to catch up, because an isolated replica never would.
+pub fn must_be_connected(overview: &Overview) -> Result<(), CliError> {
+    let Some(Health { id, .. }) = overview.healths().find(|health| health.isolated) else { return Ok(()) };
+    let heal = hint::command("cluster heal");
+    Err(CliError::new(Exit::Unavailable, format!("replica {id} is isolated; reconnect it with: {heal}")))
+}
+
+/// Waits until there is a leader and all others have caught up with it, and says so if that takes a while. Returns the
+/// leader's id. Fails after [`OUTAGE_TIMEOUT`] without a leader or with a silent replica.
+pub async fn wait_healthy(printer: Printer, replicas: &[Replica]) -> Result<ReplicaId> {
+    let waiting = async {
+        let began = Instant::now();
+        let mut complete_at = began;
+        loop {
+            let overview = permitted_overview(replicas).await?;
+            must_be_connected(&overview)?;
+            let absent = replicas.iter().find_map(|replica| Some((replica.id, overview.absence(replica.id)?)));
+            let problem = match (absent, overview.ready_leader()) {
+                (Some((id, why)), _) => format!("no response from replica {id} ({})", why.reason()),
+                (None, None) => "there is no leader".to_owned(),
+                (None, Some(leader)) => {
+                    let is_behind =
+                        |it: &Health| Some(it.applied.unwrap_or(0) + LAG_ENTRIES_MAX) < leader.last_log_index;
+                    let laggard = overview.healths().find(|it| it.leader != Some(leader.id) || is_behind(it));
+                    let Some(laggard) = laggard else { return Ok(leader.id) };
+                    if overview.may_vote(laggard.id) {
+                        complete_at = Instant::now();
+                    }
+                    format!("replica {} has not caught up", laggard.id)
+                }
+            };
+            if complete_at.elapsed() >= OUTAGE_TIMEOUT || began.elapsed() >= CATCH_UP_TIMEOUT {
+                let message = format!("the cluster is not healthy after {} s: {problem}", began.elapsed().as_secs());
+                bail!(CliError::new(Exit::Unavailable, message));
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    };
+    printer.wait_for("a healthy cluster", waiting).await
+}
+
+/// Sends a request and retries it up to [`RETRIES_MAX`] times while the connection breaks.
+///
+/// A broken connection does not show what is wrong. The process may just have been killed, and will then refuse the
+/// next connection. Or the process has rejected our certificate so quickly that the HTTP client saw only the closed
+/// connection.
+pub(crate) async fn settled<T, F: Future<Output = Result<T, Failure>>>(ask: impl Fn() -> F) -> Result<T, Failure> {
+    for _ in 0..RETRIES_MAX {
+        match ask().await {
+            Err(Failure::Broken(_)) => tokio::time::sleep(EXIT_TIME).await,
+            response => return response,
+        }
+    }
+    ask().await
+}
+
+/// Returns what a failed request shows about a process. Returns `None` if the process accepted our credentials and
+/// responded with an error, for example because it is not ready.
+pub(crate) fn absence(failure: &Failure, is_paused: bool) -> Option<Absence> {
+    match failure {
+        _ if is_paused => Some(Absence::Paused),
+        Failure::Refused(_) => Some(Absence::Down(reason(failure))),
+        _ if is_about_credentials(failure) => Some(Absence::Denied(reason(failure))),
+        _ if failure.status().is_none() => Some(Absence::Silent(reason(failure))),
+        _ => None,
+    }
+}
+
+/// Health checks are valid requests. So "invalid" means that one went without TLS to a listener that requires TLS.
+fn is_about_credentials(failure: &Failure) -> bool {
+    failure.is_denied()
+        || matches!(failure.status(), Some(401 | 403))
+        || failure.kind() == Some(ErrorKind::InvalidRequest)
+}
+
+/// Describes why a request failed. Adds "not permitted" if the credentials are the cause and the failure does not say
+/// so.
+pub(crate) fn reason(failure: &Failure) -> String {
+    let is_explicit = matches!(failure, Failure::Untrusted(rustls::Error::AlertReceived(_)))
+        || matches!(failure.kind(), Some(ErrorKind::Unauthenticated | ErrorKind::Forbidden));
+    if is_about_credentials(failure) && !is_explicit {
+        format!("not permitted ({})", with_hint(failure))
+    } else {
+        with_hint(failure)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_process_that_was_just_killed_is_asked_again() {
+        let responses = std::cell::RefCell::new(vec![Failure::Refused(String::new()), Failure::Broken("reset".into())]);
+        let response = settled(|| std::future::ready(Err::<(), _>(responses.borrow_mut().pop().unwrap()))).await;
+        assert_eq!(response, Err(Failure::Refused(String::new())));
+    }
+}
