@@ -8,10 +8,9 @@ RUN apt-get update \
 ENV XDG_CACHE_HOME=/cache
 WORKDIR /src
 COPY . .
-# compose.yaml sets this to --quick.
+# A release sets this to --optimized.
 ARG PACKAGE_FLAGS=
-# For profile-guided optimization. The build also works without it, and then says so.
-RUN [ -n "$PACKAGE_FLAGS" ] || rustup component add llvm-tools || true
+RUN [ -z "$PACKAGE_FLAGS" ] || rustup component add llvm-tools
 # The caches speed up later builds. They are not part of the image, so the packages are copied out.
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/cache \

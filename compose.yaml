@@ -77,7 +77,7 @@ services:
 
   catalog:
     <<: *process
-    build: { context: ., args: { PACKAGE_FLAGS: --quick } }
+    build: .
     command: [bazaar-catalog]
     environment: { <<: *environment, BAZAAR_CATALOG_SERVICE: "0.0.0.0:8087" }
     volumes: ["catalog:/var/lib/bazaar"]

@@ -57,10 +57,13 @@ jobs:
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
-    timeout-minutes: 90
+    timeout-minutes: 240
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with: { persist-credentials: false }
       - run: scripts/build/release binaries "$RUNNER_TEMP/release"
+        env:
+          # Only a release waits for profile-guided optimization.
+          PACKAGE_FLAGS: ${{ github.ref_type == 'tag' && '--optimized' || '' }}
       - uses: actions/upload-artifact@043fb46d1a93c77aae656e7c1c64a875d1fc6a0a # v7.0.1
         with: { name: "release-${{ matrix.runner }}", path: "${{ runner.temp }}/release", retention-days: 7, overwrite: true }

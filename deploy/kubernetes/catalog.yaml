@@ -6,6 +6,8 @@ metadata:
 spec:
   serviceName: catalog
   replicas: 1
+  # The default policy never replaces a pod that is not ready, so it would keep a mistyped tag after its correction.
+  podManagementPolicy: Parallel
   persistentVolumeClaimRetentionPolicy: { whenDeleted: Retain, whenScaled: Retain }
   selector:
     matchLabels: { app: catalog }

@@ -67,6 +67,8 @@ spec:
             - { name: BAZAAR_ORDER_PEERS, value: "[::]:16016" }
             - { name: BAZAAR_ORDER_ADMIN, value: "[::]:16026" }
             - { name: BAZAAR_LOG_FORMAT, value: json }
+            # For 'bazaar recover', because only the volume is writable.
+            - { name: TMPDIR, value: /var/lib/bazaar }
           ports:
             - { name: service, containerPort: 16006 }
             - { name: peers, containerPort: 16016 }

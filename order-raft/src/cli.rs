@@ -122,6 +122,7 @@ pub fn main() -> ExitCode {
             peers: bind(&peers, &format!("replica {id}'s peer listener"), &config).await?,
             admin: bind(&admin, &format!("replica {id}'s admin listener"), &config).await?,
         };
-        run(listeners, Arc::new(config), Options { id, data, bootstrap: args.bootstrap }, shutdown).await
+        run(listeners, Arc::new(config), Options { id, data, bootstrap: args.bootstrap, common: args.common }, shutdown)
+            .await
     })
 }

@@ -1,6 +1,6 @@
 //! Platform-specific code. The rest of the CLI needs only POSIX.
 
-use std::{fs, io, os::unix::ffi::OsStrExt, path::Path, thread::sleep, time::Duration};
+use std::{fs, os::unix::ffi::OsStrExt, thread::sleep, time::Duration};
 
 use anyhow::{Context as _, Result};
 use rustix::process::{getpgid, test_kill_process};
@@ -103,22 +103,4 @@ pub(crate) fn ignores_hangup() -> bool {
         // process ignores SIGHUP.
         std::process::Command::new("/bin/sh").args(["-c", "kill -HUP $$"]).status().is_ok_and(|end| end.success())
     }
-}
-
-/// Whether a file system is mounted at `directory`. Such a directory cannot be renamed.
-#[cfg(target_os = "linux")]
-pub(crate) fn is_mount_point(directory: &Path) -> io::Result<bool> {
-    use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
-
-    // Ask the kernel directly, because comparing device numbers would miss a bind mount within one disk.
-    let status = statx(CWD, directory, AtFlags::empty(), StatxFlags::BASIC_STATS)?;
-    Ok(status.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
-}
-
-/// Whether a file system is mounted at `directory`. Such a directory cannot be renamed.
-#[cfg(not(target_os = "linux"))]
-pub(crate) fn is_mount_point(directory: &Path) -> io::Result<bool> {
-    use std::os::unix::fs::MetadataExt;
-
-    Ok(fs::metadata(directory)?.dev() != fs::metadata(directory.join(".."))?.dev())
 }

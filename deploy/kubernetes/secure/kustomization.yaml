@@ -1,9 +1,11 @@
-# TLS and tokens. Run ./create-secrets first. Each container sees only its own key, and ca.key stays on this machine.
+# TLS and tokens. Run ./create-secrets first. The replicas see each other's keys, every other container only its own,
+# and ca.key stays on this machine.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 resources: [network.yaml]
 secretGenerator:
-  # These names get a hash of the content, so renewed certificates restart the pods one by one.
+  # These names stay the same, so the processes load changed files without a restart. A rolling restart would never
+  # finish once the certificates have expired, because a renewed replica finds no quorum.
   - name: order-tls
     files:
       - secrets/ca.pem
@@ -13,16 +15,22 @@ secretGenerator:
       - secrets/replica-2.key
       - secrets/replica-3.pem
       - secrets/replica-3.key
+    options: { disableNameSuffixHash: true }
   - name: catalog-tls
     files: [secrets/ca.pem, own.pem=secrets/catalog.pem, own.key=secrets/catalog.key]
+    options: { disableNameSuffixHash: true }
   - name: frontend-tls
     files: [secrets/ca.pem, own.pem=secrets/frontend.pem, own.key=secrets/frontend.key]
+    options: { disableNameSuffixHash: true }
   - name: operator
-    files: [secrets/ca.pem, own.pem=secrets/operator.pem, own.key=secrets/operator.key, secrets/operator.token]
-  # This name stays the same, so the processes load changed tokens without a restart.
+    files: [secrets/ca.pem, own.pem=secrets/operator.pem, own.key=secrets/operator.key]
+    options: { disableNameSuffixHash: true }
   - name: tokens
     files: [secrets/tokens.toml]
     options: { disableNameSuffixHash: true }
+  # This one becomes an environment variable, so a change must restart the toolbox.
+  - name: operator-token
+    files: [secrets/operator.token]
 configMapGenerator:
   # Replaces BAZAAR_INSECURE, so that no process can start without TLS.
   - name: environment
@@ -35,6 +43,15 @@ configMapGenerator:
       - BAZAAR_TOKENS=/etc/bazaar-tokens/tokens.toml
 patches:
   - path: pods.yaml
+  # These must follow the variable that they use.
+  - target: { kind: StatefulSet, name: order }
+    patch: |
+      - op: add
+        path: /spec/template/spec/containers/0/env/-
+        value: { name: BAZAAR_TLS_CERTIFICATE, value: /etc/bazaar-tls/replica-$(BAZAAR_ORDER_ID).pem }
+      - op: add
+        path: /spec/template/spec/containers/0/env/-
+        value: { name: BAZAAR_TLS_KEY, value: /etc/bazaar-tls/replica-$(BAZAAR_ORDER_ID).key }
   - target: { kind: Service, name: bazaar }
     patch: |
       - { op: replace, path: /spec/ports/0/port, value: 443 }

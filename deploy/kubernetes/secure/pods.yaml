@@ -10,11 +10,9 @@ spec:
         - name: order
           env:
             - { name: BAZAAR_READY_URL, value: "https://localhost:16006" }
-          # The pods of a set share one secret. Mounting single files hides the keys of the other replicas.
+          # The pods of a set share one secret. Single files would hide the other keys, but are never updated.
           volumeMounts:
-            - { name: tls, mountPath: /etc/bazaar-tls/ca.pem, subPath: ca.pem, readOnly: true }
-            - { name: tls, mountPath: /etc/bazaar-tls/own.pem, subPathExpr: replica-$(BAZAAR_ORDER_ID).pem, readOnly: true }
-            - { name: tls, mountPath: /etc/bazaar-tls/own.key, subPathExpr: replica-$(BAZAAR_ORDER_ID).key, readOnly: true }
+            - { name: tls, mountPath: /etc/bazaar-tls, readOnly: true }
       volumes:
         - name: tls
           secret: { secretName: order-tls, defaultMode: 0440 }
@@ -68,7 +66,7 @@ spec:
         - name: toolbox
           env:
             - name: BAZAAR_TOKEN
-              valueFrom: { secretKeyRef: { name: operator, key: operator.token } }
+              valueFrom: { secretKeyRef: { name: operator-token, key: operator.token } }
           volumeMounts:
             - { name: tls, mountPath: /etc/bazaar-tls, readOnly: true }
       volumes:

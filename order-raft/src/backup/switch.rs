@@ -13,7 +13,7 @@ use std::{
     path::Path,
 };
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use bazaar_protocol::{
     ApiError, ErrorKind, ReplicaId,
     api::{
@@ -21,7 +21,10 @@ use bazaar_protocol::{
         restore::{RestorePlan, RestoreView, SetAside, SwitchRequest, Switched},
     },
 };
-use bazaar_runtime::storage::data_dir::{DataDir, write_durably};
+use bazaar_runtime::storage::{
+    data_dir::{DataDir, write_durably},
+    disk::is_mount_point,
+};
 use futures::executor::block_on;
 use serde::{Deserialize, Serialize};
 
@@ -104,6 +107,19 @@ pub(crate) fn check(own: &RestoreView, peers: &str, request: &SwitchRequest) -> 
         )));
     }
     Ok(true)
+}
+
+/// Checks that the old files in the data directory `data` can be set aside. Blocks.
+pub(crate) fn check_movable(data: &Path) -> Result<()> {
+    for path in files_of_the_cluster(data) {
+        let is_stuck = !path.is_symlink() && is_mount_point(&path).unwrap_or(false);
+        ensure!(
+            !is_stuck,
+            "{} is a mount point, and cannot be set aside; mount the whole data directory instead",
+            path.display()
+        );
+    }
+    Ok(())
 }
 
 /// Durably records a switch away from the cluster `from`. The caller must then restart the replica. Blocks.

@@ -59,14 +59,16 @@ pub(crate) fn receive(data: &Path, backup: Reader<impl Read>) -> Result<()> {
 fn unpack(draft: &Path, backup: Reader<impl Read>) -> Result<()> {
     let state = SnapshotDir { path: draft.join(STATE_DIRECTORY) };
     fs::create_dir_all(&state.path).with_context(|| format!("cannot create {}", state.path.display()))?;
-    require_room(draft, backup.manifest().files.iter().fold(0, |sum, file| file.bytes.saturating_add(sum)))?;
+    let bytes = backup.manifest().bytes();
+    require_room(draft, bytes, bytes)?;
     let upload = Upload { backup: backup.id().to_owned(), incarnation: new_incarnation() };
-    let manifest = backup.unpack(&mut SharedDisk(state.clone()))?.manifest;
+    let manifest = backup.unpack(&mut SharedDisk { state: state.clone(), bytes })?.manifest;
     check_content(&state, &manifest)?;
     StateDb::verify(&state.path)?;
     // Open it once for writing, as the switch will. That also checks that this binary supports the cluster version.
     StateDb::open(&state.path, Faults::new(None))?.load()?;
     state.sync()?;
+    require_room(draft, 0, bytes)?;
     Ok(write_durably(&draft.join(DESCRIPTION_FILE), &serde_json::to_vec(&upload)?)?)
 }
 
@@ -80,14 +82,18 @@ pub(crate) fn check_intact(data: &Path) -> Result<()> {
 }
 
 /// Checks the free space again before each file. Trades, or other replicas on the same disk, may be using it up.
-struct SharedDisk(SnapshotDir);
+struct SharedDisk {
+    state: SnapshotDir,
+    /// The size of all files together.
+    bytes: u64,
+}
 
 impl Sink for SharedDisk {
     type File = File;
 
     fn create(&mut self, file: &SnapshotFile) -> io::Result<File> {
-        require_room(&self.0.path, file.bytes)?;
-        self.0.create(file)
+        require_room(&self.state.path, file.bytes, self.bytes)?;
+        self.state.create(file)
     }
 }
 

@@ -3,6 +3,7 @@
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
+use anyhow::ensure;
 use axum::{
     Router,
     body::Body,
@@ -18,7 +19,7 @@ use bazaar_protocol::{
     config::ReplicaConfig,
 };
 use bazaar_runtime::{
-    ApiFailure, Auth, Json, JsonResponse, Query, Tls,
+    ApiFailure, Auth, CommonArgs, Json, JsonResponse, Query, Tls,
     backup::{NullSink, Reader},
     http::blocking,
     offload,
@@ -44,6 +45,8 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 pub struct Restorer {
     replica: ReplicaConfig,
     data: PathBuf,
+    /// The arguments with which the process would restart. `None` if it was not started from a command line.
+    arguments: Option<CommonArgs>,
     /// Allows one upload or switch at a time. A switch never gives its permit back.
     idle: Arc<Semaphore>,
     /// Cancelled to stop the replica once a switch is recorded.
@@ -52,8 +55,13 @@ pub struct Restorer {
 
 impl Restorer {
     /// `replica` is this replica's part of the configuration, and `data` its data directory.
-    pub fn new(replica: ReplicaConfig, data: PathBuf, stop: CancellationToken) -> Arc<Self> {
-        let restorer = Arc::new(Self { replica, data, idle: Arc::new(Semaphore::new(1)), stop });
+    pub fn new(
+        replica: ReplicaConfig,
+        data: PathBuf,
+        arguments: Option<CommonArgs>,
+        stop: CancellationToken,
+    ) -> Arc<Self> {
+        let restorer = Arc::new(Self { replica, data, arguments, idle: Arc::new(Semaphore::new(1)), stop });
         tokio::spawn(warn_while_unused(upload::directory(&restorer.data)));
         restorer
     }
@@ -70,6 +78,16 @@ impl Restorer {
         let routes = auth.guard(|_| Some(Permission::Admin), changes).route(RESTORE_PATH, get(show));
         let shared = Shared { restorer: Arc::clone(self), cluster: Arc::new(cluster) };
         tls.only(|who| who == Identity::Operator, routes).with_state(shared)
+    }
+
+    /// Refuses a restore from which this replica would not come back. Blocks.
+    fn check_restart(&self) -> anyhow::Result<()> {
+        if let Some(arguments) = &self.arguments {
+            let config = arguments.load_config().map_err(|error| error.context("it could not restart"))?;
+            let is_same = *config.replica(self.replica.id)? == self.replica;
+            ensure!(is_same, "its addresses in the configuration have changed; restart it first");
+        }
+        switch::check_movable(&self.data)
     }
 
     fn claim(&self) -> Result<OwnedSemaphorePermit, ApiFailure> {
@@ -112,9 +130,11 @@ async fn receive_upload(
     switch::check_consent((shared.cluster)().as_deref(), query.discard_orders.as_deref())?;
     let permit = shared.restorer.claim()?;
     let data = shared.restorer.data.clone();
+    let restorer = Arc::clone(&shared.restorer);
     let runtime = tokio::runtime::Handle::current();
     // The permit moves to the other thread, which continues even if the client disconnects.
     let received = blocking::consume(body.into_data_stream(), move |input| {
+        restorer.check_restart()?;
         let backup = Reader::open(input)?;
         // A racing command may already have made a plan with the stored upload, so keep that one.
         if upload::stored(&data).is_some_and(|stored| stored.backup == backup.id()) {
@@ -146,7 +166,10 @@ async fn begin_switch(
         let Restorer { replica, data, stop, .. } = &*shared.restorer;
         let view = shared.view();
         if switch::check(&view, &replica.peers.to_string(), &request)? {
-            let begun = switch::begin(data, view.cluster_id.clone(), request.plan);
+            let begun = shared
+                .restorer
+                .check_restart()
+                .and_then(|()| switch::begin(data, view.cluster_id.clone(), request.plan));
             begun.map_err(|error| ApiFailure::new(ErrorKind::Internal, format!("{error:#}")))?;
             permit.forget();
             stop.cancel();

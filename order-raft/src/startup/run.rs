@@ -8,7 +8,7 @@ use std::{
 use anyhow::{Context, Result, bail};
 use bazaar_protocol::{ReplicaId, config::ClusterConfig, status::events::EventDetails};
 use bazaar_runtime::{
-    Auth, HttpLimits, Tls, offload,
+    Auth, CommonArgs, HttpLimits, Tls, offload,
     process::start::restart_now,
     security::tls::Identity as ProcessIdentity,
     serve,
@@ -45,6 +45,8 @@ pub struct Options {
     pub data: PathBuf,
     /// The name of the cluster to start; only for the first start.
     pub bootstrap: Option<String>,
+    /// The other arguments of the process.
+    pub common: CommonArgs,
 }
 
 /// Runs a replica until `shutdown`.
@@ -86,7 +88,12 @@ async fn run_until(
 ) -> Result<()> {
     let tls = Tls::of_server(&config, ProcessIdentity::Replica(options.id))?;
     let auth = Auth::load(config.auth.as_ref())?;
-    let restorer = Restorer::new(config.replica(options.id)?.clone(), data.path().to_owned(), shutdown.clone());
+    let restorer = Restorer::new(
+        config.replica(options.id)?.clone(),
+        data.path().to_owned(),
+        Some(options.common.clone()),
+        shutdown.clone(),
+    );
     let corrupt = Corrupt {
         id: options.id,
         data: data.path(),

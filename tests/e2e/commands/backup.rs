@@ -5,6 +5,7 @@ use std::{fs, path::Path, process::Command};
 use anyhow::{Context, Result, bail, ensure};
 use bazaar_harness::{
     Cluster, Name,
+    checkout::Checkout,
     cluster::{LISTED_QUANTITY, REPLICAS, wait_success},
     command::run,
     process::binary,
@@ -27,7 +28,7 @@ fn refusal(cluster: &Cluster, code: i32, arguments: &[&str]) -> Result<String> {
     // A slow command first prints what it is waiting for, and an outage is explained after the error.
     let is_note = |line: &str| ["waiting for ", "status: ", "hint: "].iter().any(|start| line.starts_with(start));
     match text.lines().filter(|line| !is_note(line)).collect::<Vec<_>>()[..] {
-        [error] if error.starts_with("error: ") => Ok(error.to_owned()),
+        ref lines if lines.iter().rposition(|line| line.starts_with("error: ")) == Some(0) => Ok(lines.join("\n")),
         _ => bail!("expected one error message, got: {text}"),
     }
 }
@@ -366,4 +367,72 @@ async fn after_a_recovery_at_other_addresses_every_request_gets_its_first_respon
     let after = responses(&new).await?;
     ensure!(before == after, "{before:?} became {after:?}");
     Ok(())
+}
+
+/// Runs shell commands in a checkout with a running cluster, whose id is in `$cluster`.
+fn with_local_cluster(commands: &str) -> Result<()> {
+    let start = r#"export PATH=$PWD/target/release:$PATH; bazaar cluster start; cluster=$(cat data/cluster-id)
+        refused() { if "${@:2}" 2>said; then return 1; fi; cat said; grep "$1" said; }"#;
+    Checkout::new()?.run(&format!("{start}\n{commands}")).map(drop)
+}
+
+#[test]
+fn the_request_for_consent_compares_the_backup_with_the_cluster() -> Result<()> {
+    with_local_cluster(
+        r#"bazaar buy GameStart 1 -n 3; bazaar backup b; bazaar buy GameStart 1 -n 2
+        refused "backup: *cluster $cluster, 3 orders, as of 2" bazaar restore b
+        grep "replaces: cluster $cluster, 5 orders, the last at 2" said
+        [ $(eval "$(sed -n 's/.*stop the clients, and save the output of: //p' said)" | grep -o '"number"' | wc -l) = 2 ]
+        [ $(grep -c ANOTHER said) = 0 ]
+        bazaar cluster reset --yes; bazaar cluster start
+        refused 'ANOTHER cluster' bazaar restore b"#,
+    )
+}
+
+#[test]
+fn a_restore_stops_at_most_one_replica_that_cannot_come_back() -> Result<()> {
+    with_local_cluster(
+        r#"bazaar backup b; cp config/cluster.toml good.toml
+        restore() { bazaar restore b --discard-orders $cluster --config good.toml; }
+        echo 'typo = 1' >>config/cluster.toml
+        for _ in 1 2; do refused 'could not restart.*typo' restore; done
+        cp good.toml config/cluster.toml
+        # No check foresees this obstacle.
+        mkdir data/replica-{1,2,3}/switched.json
+        refused 'replica 3 has not come back' restore
+        bazaar buy GameStart 1
+        rmdir data/replica-?/switched.json; bazaar cluster start
+        restore | grep 'set aside 1 order'"#,
+    )
+}
+
+#[test]
+#[cfg_attr(not(feature = "root"), ignore = "needs root")]
+fn backups_and_restores_leave_room_for_trades_and_refuse_a_mounted_log() -> Result<()> {
+    // A disk of 400 MiB has a reserve of 50 MiB, and needs a margin of as much.
+    with_local_cluster(
+        r#"bazaar backup b; bazaar cluster stop; mv data was; mkdir data; export -f refused; export cluster
+        unshare --mount bash -euxc '
+          mount -t tmpfs -o size=400m none data; cp -a was/. data; bazaar cluster start; bazaar buy GameStart 1
+          fallocate -l $(($(df -B1 --output=avail data | tail -n 1) - 80 * 2**20)) data/filler
+          for command in "backup data/b" "backup data/all --keep 7" "recover was/replica-1 --to data/b" "restore b --discard-orders $cluster"; do
+            refused "not enough free space" bazaar $command
+          done
+          bazaar buy GameStart 1; rm data/filler
+          mount --bind data/replica-2/raft data/replica-2/raft
+          refused "is a mount point" bazaar restore b --discard-orders $cluster
+          bazaar buy GameStart 1'"#,
+    )
+}
+
+#[test]
+fn a_recovery_with_a_gap_writes_nothing_to_a_pipe() -> Result<()> {
+    with_local_cluster(
+        r#"bazaar buy GameStart 1 -n 200; bazaar check; bazaar cluster stop; mkdir scratch; export TMPDIR=$PWD/scratch
+        rm -r data/replica-1/state
+        for log in data/replica-1/raft/*.log; do truncate -s $(($(tr -d '\0' <$log | wc -c) / 2)) $log; done
+        refused 'has a gap' sh -c 'bazaar recover data/replica-1 --to - >piped'
+        [ ! -s piped ]; rmdir scratch
+        refused 'missing log entries' bazaar recover data/replica-1 --to file; bazaar backup inspect file"#,
+    )
 }

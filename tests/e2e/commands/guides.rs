@@ -4,7 +4,7 @@ use std::fs;
 
 use anyhow::{Context, Result, bail, ensure};
 use bazaar_harness::{
-    checkout::{Checkout, sections},
+    checkout::{Checkout, pasted_again, sections},
     process::program,
     project,
 };
@@ -95,7 +95,7 @@ fn the_lab_shows_hits_misses_and_both_ways_to_catch_up() -> Result<()> {
 
 #[test]
 #[cfg_attr(not(feature = "jq"), ignore = "needs jq")]
-fn the_commands_of_the_guides_for_operators_work_and_lose_no_order() -> Result<()> {
+fn the_commands_of_the_guides_for_operators_work_twice_and_lose_no_order() -> Result<()> {
     program("jq").context("jq not found (Debian: jq)")?;
     let mut text = String::new();
     for guide in ["operations.md", "stocks.md", "replicas.md", "backup.md"] {
@@ -108,10 +108,11 @@ fn the_commands_of_the_guides_for_operators_work_and_lose_no_order() -> Result<(
     let [("", introduction), sections @ ..] = &sections[..] else { bail!("the introduction does not set the path") };
     for (heading, commands) in sections {
         let (_, before, after) = SITUATIONS.into_iter().find(|(known, ..)| known == heading).unwrap_or_default();
+        let again = pasted_again(commands);
         let script = format!(
             "{introduction}bazaar cluster start\nbazaar workload --requests 60\n\
              bazaar orders --limit 60 --output json | jq 'del(.cluster_id)' >orders.json\n\
-             {before}\n{commands}{after}\n\
+             {before}\n{commands}{again}{after}\n\
              bazaar orders --limit 100 --output json | jq 'del(.cluster_id, (.orders[] | select(.account)))' | diff orders.json -\n\
              bazaar trade sell GameStart 1\nbazaar check"
         );
@@ -136,10 +137,12 @@ fn tokens_certificates_and_the_ca_are_replaced_while_a_client_trades() -> Result
     let [("TLS", tls), ("Tokens", tokens), ("Replace credentials", rotation)] = &sections(&text)?[..] else {
         bail!("the guide has other sections than this test knows");
     };
+    let again = pasted_again(&format!("{tls}{tokens}"));
     let output = Checkout::new()?.run(&format!(
         r#"export PATH=$PWD/target/release:$PATH; bazaar cluster start
         ({tls})
         {tokens}
+        ({again})
         cp -r config/certs old; old=$(cat client.token)
         {TRADER}
         trap 'touch stop' EXIT
@@ -164,4 +167,23 @@ fn the_commands_of_the_guide_to_a_local_cluster_work() -> Result<()> {
     // On a busy machine, a link or a lease can be briefly delayed.
     let commands = commands.replace("bazaar cluster status", "until bazaar cluster status; do sleep 0.1; done");
     Checkout::new()?.run(&commands).map(drop)
+}
+
+#[test]
+#[cfg_attr(not(feature = "jq"), ignore = "needs jq")]
+fn an_undo_after_a_rehearsal_brings_back_the_latest_orders() -> Result<()> {
+    let text = fs::read_to_string(project().join("docs/guides/backup.md"))?;
+    let (_, undo) = sections(&text)?.into_iter().find(|it| it.0 == "Undo a restore").context("no undo in the guide")?;
+    let script = format!(
+        "export PATH=$PWD/target/release:$PATH; bazaar cluster start
+        current() {{ bazaar orders --output json | jq -r .cluster_id; }}
+        for round in rehearsal mistake; do
+          bazaar backup $round; bazaar buy GameStart 1 --key $round
+          bazaar restore $round --discard-orders $(current)
+          cluster=$(current)
+          {undo}
+          bazaar order --key $round
+        done"
+    );
+    Checkout::new()?.run(&script).map(drop)
 }

@@ -6,6 +6,7 @@ use std::{fs, process::Command};
 
 use anyhow::{Context, Result, ensure};
 use bazaar_harness::{
+    checkout::{checked, pasted_again},
     faults::network::{Host, Network},
     process::binary,
     project,
@@ -80,12 +81,17 @@ says 'different host or cluster' ssh 10.0.0.2 host-3/install
 "#;
 
 /// The section's code blocks, in order.
-fn guide() -> Result<[String; 11]> {
+fn guide() -> Result<[String; 12]> {
     let text = fs::read_to_string(project().join("docs/guides/deploy.md"))?;
     let (_, section) = text.split_once("\n## Three machines\n").context("the section is missing")?;
     let (section, _) = section.split_once("\n### On AWS\n").context("the end of the section is missing")?;
-    let blocks = section.split("```sh\n").skip(1).filter_map(|rest| Some(rest.split_once("```")?.0.to_owned()));
+    let blocks = section.split("```sh\n").skip(1).filter_map(|rest| Some(checked(rest.split_once("```")?.0)));
     blocks.collect::<Vec<_>>().try_into().ok().context("the guide has other blocks than this test knows")
+}
+
+/// A block that must succeed, followed by a second run that must do no harm.
+fn twice(block: String) -> String {
+    format!("{block}{}", pasted_again(&block))
 }
 
 /// Runs commands in one shell on the operator's machine. Each must succeed.
@@ -118,7 +124,8 @@ fn as_operator(commands: &str) -> Result<()> {
 #[cfg_attr(not(feature = "root"), ignore = "needs root")]
 fn five_commands_install_a_secure_cluster_that_survives_the_loss_of_a_machine() -> Result<()> {
     let [install, shell, update, _, trust, retire, replace, ..] = guide()?;
-    ensure!(install.lines().count() <= 5 && !install.contains([';', '&', '|']), "more than five commands:\n{install}");
+    ensure!(install.matches("&&").count() < 5 && !install.contains([';', '|']), "more than five commands:\n{install}");
+    let [retire, replace] = [retire, replace].map(twice);
     as_operator(&format!(
         r#"first=10.0.0.1
         {install}{shell}{ACCESS}{NOT_PERMITTED}
@@ -201,7 +208,8 @@ fn an_installation_spares_the_quorum_revives_no_token_and_keeps_the_backups() ->
 #[test]
 #[cfg_attr(not(feature = "root"), ignore = "needs root")]
 fn a_restore_needs_consent_can_be_undone_and_survives_lost_machines() -> Result<()> {
-    let [install, shell, .., restore, missed, undo, survivor] = guide()?;
+    let [install, shell, .., restore, daily, missed, undo, survivor] = guide()?;
+    let [daily, missed, undo, survivor] = [daily, missed, undo, survivor].map(twice);
     let restore = restore.trim_end();
     as_operator(&format!(
         r#"{install}{shell}
@@ -221,6 +229,13 @@ fn a_restore_needs_consent_can_be_undone_and_survives_lost_machines() -> Result<
         bazaar order --key third
 
         rm orders.backup; bazaar backup orders.backup
+        bazaar backup $MACHINES/1/lib/bazaar/backups --keep 7
+        file=$(ssh 10.0.0.1 sudo ls /var/lib/bazaar/backups)
+        ask
+        {daily}
+        healthy
+
+        bazaar buy BoarCo 1; rm orders.backup; bazaar backup orders.backup
         ssh 10.0.0.1 'systemctl kill bazaar-order-raft@1'
         ask
         says 'replica 1 is down' {restore}
@@ -269,6 +284,8 @@ fn the_procedures_for_systemd_on_one_machine_work_before_and_after_clients_are_l
     let certificates = block("deploy.md", "bazaar certs init")?;
     let token = block("deploy.md", "bazaar tokens new")?;
     let renew = block("deploy.md", "bazaar certs renew")?;
+    let [replace, restore, undo, afresh, certificates, token] =
+        [replace, restore, undo, afresh, certificates, token].map(twice);
     let procedures = format!(
         "{replace}
         bazaar buy GameStart 1

@@ -14,6 +14,7 @@ use std::{collections::BTreeMap, fs, net::Ipv4Addr};
 
 use anyhow::{Context as _, Result, ensure};
 use bazaar_harness::{
+    checkout::checked,
     faults::network::{Host, Network},
     refusal::check_error,
     wait_until,
@@ -32,10 +33,10 @@ use self::{
 fn block(guide: &str, words: &str) -> Result<String> {
     let text = fs::read_to_string(bazaar_harness::project().join("docs/guides").join(guide))?;
     let mut blocks = text.split("```").skip(1).step_by(2).filter_map(|block| Some(block.split_once('\n')?.1));
-    Ok(blocks
+    blocks
         .find(|block| block.contains(words))
-        .with_context(|| format!("{guide} has no block with '{words}'"))?
-        .into())
+        .map(checked)
+        .with_context(|| format!("{guide} has no block with '{words}'"))
 }
 
 /// Adapts a code block to the test. Every replacement must match.

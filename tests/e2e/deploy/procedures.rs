@@ -3,7 +3,7 @@
 use std::{fs, process::Stdio};
 
 use anyhow::{Context, Result, bail, ensure};
-use bazaar_harness::refusal::check_reason;
+use bazaar_harness::{checkout::pasted_again, refusal::check_reason};
 use serde_json::Value;
 use tokio::{
     io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
@@ -29,10 +29,11 @@ impl Project {
         self.follow(&block(guide, words)?).await
     }
 
-    /// Runs a block of the backup guide, with `$cluster` set to the id of the current cluster.
+    /// Runs a block of the backup guide twice, with `$cluster` set to the id of the current cluster.
     async fn follow_with_consent(&mut self, words: &str) -> Result<()> {
         let orders: Value = serde_json::from_str(&self.bazaar(&["orders", "--output", "json"]).await?)?;
-        self.follow(&format!("cluster={}\n{}", orders["cluster_id"], block("backup.md", words)?)).await
+        let block = block("backup.md", words)?;
+        self.follow(&format!("cluster={}\n{block}{}", orders["cluster_id"], pasted_again(&block))).await
     }
 
     /// Runs these commands. An error ends with the block's own error messages.
@@ -104,12 +105,14 @@ async fn the_procedures_for_compose_work_and_missing_volumes_start_no_new_cluste
     let inside = project.run("operator", &["bazaar", "backup", "orders.backup"], "").await;
     let refusal = inside.err().context("a backup was written where it is deleted with the cluster")?;
     check_reason(&refusal.to_string(), "orders.backup.partial: Read-only file system")?;
-    project.follow_guide("replicas.md", "compose stop order-2").await?;
+    for _ in 0..2 {
+        project.follow_guide("replicas.md", "compose stop order-2").await?;
+    }
     project.bought("lost").await?;
 
     project.follow_with_consent("operator bazaar restore -").await?;
     ensure!(project.bought("next").await? == 2, "the old cluster is back");
-    project.follow_with_consent("/var/tmp/undo.backup").await?;
+    project.follow_with_consent("/data/order-?").await?;
     ensure!(project.bought("lost").await? == 2 && project.bought("last").await? == 3, "the restore was not undone");
 
     project.wait_all_healthy().await?;
@@ -120,7 +123,9 @@ async fn the_procedures_for_compose_work_and_missing_volumes_start_no_new_cluste
     let refusal = project.up().await.err().context("an empty cluster has started")?;
     ensure!(refusal.to_string().contains("has run here"), "{refusal}");
 
-    project.follow_guide("backup.md", "down --volumes").await?;
+    for _ in 0..2 {
+        project.follow_guide("backup.md", "down --volumes").await?;
+    }
     project.wait_all_healthy().await?;
     ensure!(project.bought("next").await? == 1);
     Ok(())

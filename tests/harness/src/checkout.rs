@@ -14,6 +14,16 @@ const NOT_RUN: [&str; 5] =
 /// Blocks in these languages are not commands.
 const DATA_LANGUAGES: [&str; 5] = ["json", "python", "toml", "yaml", "text"];
 
+/// Makes a shell with `-e` exit if `block` fails. That option alone ignores a failure in front of `&&`.
+pub fn checked(block: &str) -> String {
+    if block.contains("&&") { format!("{block}[ $? = 0 ]\n") } else { block.to_owned() }
+}
+
+/// Runs `block` a second time, as in a terminal: it may fail, and a failed command does not end it.
+pub fn pasted_again(block: &str) -> String {
+    format!("{{ {block}}} || echo 'the second run was refused'\n")
+}
+
 /// The heading and the commands of each section that has any. Fails for a block that may hide commands.
 pub fn sections(text: &str) -> Result<Vec<(&str, String)>> {
     let mut sections = vec![("", String::new())];
@@ -28,7 +38,7 @@ pub fn sections(text: &str) -> Result<Vec<(&str, String)>> {
         let (heading, commands) = sections.last_mut().expect("there is a first section");
         match language {
             "sh" if NOT_RUN.iter().any(|words| block.contains(words)) => println!("not run, in '{heading}':\n{block}"),
-            "sh" => commands.push_str(&block),
+            "sh" => commands.push_str(&checked(&block)),
             _ if DATA_LANGUAGES.contains(&language) => {}
             _ => bail!("a block in '{heading}' has the unknown language '{language}'; mark commands with 'sh'"),
         }

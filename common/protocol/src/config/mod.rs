@@ -292,7 +292,7 @@ pub struct AuthConfig {
 }
 
 /// A `[[replica]]` section: a replica's id and its three listener addresses.
-#[derive(Debug, Clone, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ReplicaConfig {
     /// The replica id. Ids start at 1 and must be unique.

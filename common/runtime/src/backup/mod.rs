@@ -79,6 +79,13 @@ pub struct Manifest {
     pub files: Vec<SnapshotFile>,
 }
 
+impl Manifest {
+    /// The total size of the files, in bytes.
+    pub fn bytes(&self) -> u64 {
+        self.files.iter().fold(0, |sum, file| file.bytes.saturating_add(sum))
+    }
+}
+
 /// A backup with verified checksums.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Verified {

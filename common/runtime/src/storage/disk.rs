@@ -2,6 +2,9 @@
 //!
 //! The reserve is a file that is allocated but never written, like CockroachDB's ballast, so other processes cannot use
 //! it up. It is unlinked: when the process exits, its space is free for the next start.
+//!
+//! There is one rule for free space, `Space::needed`: beside the reserve, a margin for compactions must stay free. A
+//! replica that starts, an upload, a backup and a recovery all follow it, so none of them can stop the trading.
 
 use std::{
     fs::{self, File},
@@ -49,8 +52,10 @@ struct Space {
 /// The state of the reserve file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Reserve {
+    /// The process has just started.
+    Pending,
     Allocated,
-    Missing,
+    Released,
 }
 
 impl Space {
@@ -76,17 +81,25 @@ impl Space {
         self.reserve() + stored.min(COMPACTION_BYTES_MAX)
     }
 
+    /// How many bytes the file system must report as free, for a database of `stored` bytes to accept writes. Those of a
+    /// reserve that is not allocated do not count.
+    fn needed(self, stored: u64, reserve: Reserve) -> u64 {
+        self.margin(stored)
+            + match reserve {
+                Reserve::Allocated => 0,
+                Reserve::Pending => self.reserve(),
+                // Without the extra quarter, the next few writes would release the reserve again.
+                Reserve::Released => self.reserve() / 4 * 5,
+            }
+    }
+
     /// Classifies the free space for a database of `stored` bytes.
     fn room(self, stored: u64, reserve: Reserve) -> Room {
-        let has_reserve = reserve == Reserve::Allocated;
-        // If the reserve is not allocated, there must also be space for it, plus a quarter. Without that hysteresis,
-        // the next few writes would release the reserve again.
-        let needed = self.margin(stored) + if has_reserve { 0 } else { self.reserve() / 4 * 5 };
         if self.free_inodes < INODES_MIN / 2 {
             Room::Exhausted
-        } else if self.free >= needed && self.free_inodes >= INODES_MIN {
+        } else if self.free >= self.needed(stored, reserve) && self.free_inodes >= INODES_MIN {
             Room::Enough
-        } else if has_reserve || self.free >= self.reserve() / 2 {
+        } else if reserve == Reserve::Allocated || self.free >= self.reserve() / 2 {
             Room::Reserve
         } else {
             Room::Exhausted
@@ -109,17 +122,12 @@ pub const INFO_LOGS_KEPT: usize = 2;
 /// RocksDB rotates its diagnostic log at this size. By default, it does so only when it is opened.
 pub const INFO_LOG_BYTES_MAX: usize = 1 << 20;
 
-/// Whether the disk of `directory` has enough free space for a replica with `stored` bytes of data to keep accepting
-/// trades. This call blocks.
-pub fn has_room_for_replica(directory: &Path, stored: u64) -> bool {
-    // A disk of unknown size counts as having enough space.
-    Space::of(directory).is_none_or(|space| space.room(stored, Reserve::Allocated) == Room::Enough)
-}
-
-/// Fails unless the disk of `directory` can take `bytes` more, and still lets a replica accept trades. This call blocks.
-pub fn require_room(directory: &Path, bytes: u64) -> io::Result<()> {
+/// Fails unless the disk of `directory` can take `bytes` more, and a replica with a database of `stored` bytes could then
+/// still start on it and accept trades. This call blocks.
+pub fn require_room(directory: &Path, bytes: u64, stored: u64) -> io::Result<()> {
     let Some(space) = Space::of(directory) else { return Ok(()) };
-    require_space(directory, bytes.saturating_add(space.margin(bytes)))
+    // Some of the free space may be a reserve that a replica has released, which cannot be seen from here.
+    require_space(directory, bytes.saturating_add(space.needed(stored, Reserve::Released)))
 }
 
 /// Warns if the disk of `directory` is nearly full. This is for a process that keeps no reserve. This call blocks.
@@ -127,17 +135,36 @@ pub fn warn_if_low(directory: &Path) {
     warnings::set(Topic::Disk, "", Space::of(directory).and_then(|space| space.warning(0)));
 }
 
+/// Whether a file system is mounted at `directory`. Such a directory cannot be renamed.
+#[cfg(target_os = "linux")]
+pub fn is_mount_point(directory: &Path) -> io::Result<bool> {
+    use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
+
+    // Ask the kernel directly, because comparing device numbers would miss a bind mount within one disk.
+    let status = statx(CWD, directory, AtFlags::empty(), StatxFlags::BASIC_STATS)?;
+    Ok(status.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
+}
+
+/// Whether a file system is mounted at `directory`. Such a directory cannot be renamed.
+#[cfg(not(target_os = "linux"))]
+pub fn is_mount_point(directory: &Path) -> io::Result<bool> {
+    use std::os::unix::fs::MetadataExt;
+
+    Ok(fs::metadata(directory)?.dev() != fs::metadata(directory.join(".."))?.dev())
+}
+
 /// Watches the disk of a data directory, and holds the reserve file while there is enough space.
 #[derive(Debug)]
 pub struct Disk {
     directory: PathBuf,
-    reserve: Option<File>,
+    reserve: Reserve,
+    file: Option<File>,
 }
 
 impl Disk {
     /// Prepares to watch the disk of `directory`. The first [`Self::check`] allocates the reserve.
     pub fn new(directory: &Path) -> Self {
-        Self { directory: directory.to_owned(), reserve: None }
+        Self { directory: directory.to_owned(), reserve: Reserve::Pending, file: None }
     }
 
     /// Measures and classifies the free space. Allocates the reserve if there is enough space, frees it if not, and
@@ -145,13 +172,14 @@ impl Disk {
     pub fn check(&mut self, stored: u64) -> Room {
         let Some(space) = Space::of(&self.directory) else { return Room::Enough };
         warnings::set(Topic::Disk, "", space.warning(stored));
-        let room = space.room(stored, if self.reserve.is_some() { Reserve::Allocated } else { Reserve::Missing });
+        let room = space.room(stored, self.reserve);
         if room != Room::Enough {
             // Closing the reserve file frees its space, because the file is unlinked.
-            self.reserve = None;
-        } else if self.reserve.is_none() {
-            self.reserve = self.allocate(space.reserve());
+            self.file = None;
+        } else if self.file.is_none() {
+            self.file = self.allocate(space.reserve());
         }
+        self.reserve = if self.file.is_some() { Reserve::Allocated } else { Reserve::Released };
         room
     }
 
@@ -188,10 +216,13 @@ mod tests {
             assert_eq!(at(margin).room(stored, Reserve::Allocated), Room::Enough);
             assert!(at(2 * margin).warning(stored).is_some() && at(size).warning(stored).is_none());
             assert_eq!(at(margin - 1).room(stored, Reserve::Allocated), Room::Reserve);
+            // A restart frees the reserve too, and changes nothing.
+            assert_eq!(at(margin + reserve).room(stored, Reserve::Pending), Room::Enough);
+            assert_eq!(at(margin - 1 + reserve).room(stored, Reserve::Pending), Room::Reserve);
             // Releasing the reserve frees its space but does not end the shortage.
-            assert_eq!(at(margin - 1 + reserve).room(stored, Reserve::Missing), Room::Reserve);
-            assert_eq!(at(reserve / 4).room(stored, Reserve::Missing), Room::Exhausted);
-            assert_eq!(at(margin + 2 * reserve).room(stored, Reserve::Missing), Room::Enough);
+            assert_eq!(at(margin - 1 + reserve).room(stored, Reserve::Released), Room::Reserve);
+            assert_eq!(at(reserve / 4).room(stored, Reserve::Released), Room::Exhausted);
+            assert_eq!(at(margin + 2 * reserve).room(stored, Reserve::Released), Room::Enough);
         }
     }
 }

@@ -22,8 +22,10 @@ use anyhow::{Context, Result, bail, ensure};
 use bazaar_protocol::{ReplicaId, api::restore::OrderCount};
 use bazaar_runtime::{
     backup::{Archive, Recovered, RecoverySource},
-    storage::data_dir::{DataDir, has_marker, make_private},
-    telemetry::process::require_space,
+    storage::{
+        data_dir::{DataDir, has_marker, make_private},
+        disk::require_room,
+    },
 };
 
 use super::manifest::describe;
@@ -146,7 +148,10 @@ pub fn recover(directories: &[PathBuf], backup: &Path) -> Result<Recovered> {
         &states,
         &Generations::open(&work)?.current()?,
         // The state is copied once, and then written to the backup.
-        |bytes| require_space(&draft.0, bytes.saturating_mul(2)).context("cannot write the backup"),
+        |bytes| {
+            require_room(&draft.0, bytes.saturating_mul(2), bytes)
+                .with_context(|| format!("cannot write {}", backup.display()))
+        },
         &mut skipped,
     )?;
     let state = ReplicatedState::open(&work)?;
@@ -171,7 +176,9 @@ pub fn recover(directories: &[PathBuf], backup: &Path) -> Result<Recovered> {
     db.checkpoint(&checkpoint.path)?;
     drop((db, state));
     let newest_replica = sources.iter().find_map(|source| source.id).map_or(0, |id| id.replica);
-    let manifest = describe(&checkpoint, cluster_id, newest_replica)?;
+    let mut manifest = describe(&checkpoint, cluster_id, newest_replica)?;
+    // The operator judges a backup by its time, and the directories may be weeks old.
+    manifest.taken_unix_s = last_order_time.map_or(manifest.taken_unix_s, |time| time.millis() / 1_000);
     let written = write_file(Archive::new(&manifest, checkpoint)?, &draft.0.join("backup"), backup);
     written.with_context(|| format!("cannot write {}", backup.display()))?;
 

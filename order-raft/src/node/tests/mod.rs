@@ -298,5 +298,5 @@ impl Cluster {
 fn restorer(data: &std::path::Path) -> Arc<Restorer> {
     let address: Address = "unused:1".parse().unwrap();
     let replica = ReplicaConfig { id: LEADER, service: address.clone(), peers: address.clone(), admin: address };
-    Restorer::new(replica, data.to_owned(), CancellationToken::new())
+    Restorer::new(replica, data.to_owned(), None, CancellationToken::new())
 }

@@ -163,8 +163,7 @@ async fn save(
     make_private(path).with_context(|| format!("cannot create the directory {}", path.display()))?;
     let file = path.join(series::name_at(OffsetDateTime::now_utc()));
     let draft = DraftFile::begin_as(&file, path.join(series::PARTIAL))?;
-    let directory = path.to_owned();
-    let verified = take(context, replica, |input| draft.fill(series::FreeSpaceGuard::new(input, directory))).await?;
+    let verified = take(context, replica, |input| draft.fill(input)).await?;
     // Old backups are deleted only after the new one is complete, so a failed backup never costs a good one.
     let replicas = Replica::all(&context.cluster()?, context.frontend.caller());
     let source = replicas.iter().find(|replica| replica.id == verified.manifest.replica);
@@ -180,14 +179,19 @@ async fn save(
 
 /// Writes a backup, and nothing else, to stdout.
 async fn stream(context: &Context, replica: Option<ReplicaId>) -> Result<()> {
-    let hint = "a backup is binary data; redirect stdout to a file or a pipe";
-    ensure!(!io::stdout().is_terminal(), CliError::new(Exit::Usage, hint));
+    must_redirect_stdout()?;
     let Verified { manifest, bytes, .. } = take(context, replica, to_standard_output).await?;
     // With JSON output, a script may parse stderr, so print no plain-text note there.
     if context.printer.format == Format::Table {
         let orders = counted(manifest.orders, "order");
         print_note(&format!("backed up {orders} from replica {} ({bytes} bytes)", manifest.replica));
     }
+    Ok(())
+}
+
+fn must_redirect_stdout() -> Result<()> {
+    let hint = "a backup is binary data; redirect stdout to a file or a pipe";
+    ensure!(!io::stdout().is_terminal(), CliError::new(Exit::Usage, hint));
     Ok(())
 }
 

@@ -1,28 +1,39 @@
 //! `bazaar recover`: writes a backup from the data directories of stopped replicas, and says what may be missing.
 
-use std::path::PathBuf;
+use std::{
+    fs::File,
+    io::BufReader,
+    path::{Path, PathBuf},
+};
 
-use anyhow::{Result, ensure};
-use bazaar_runtime::backup::Recovered;
+use anyhow::{Context as _, Result, ensure};
+use bazaar_runtime::backup::{Recovered, STANDARD_STREAM};
 use clap::Args;
 use serde::Serialize;
+use tokio::task::spawn_blocking;
 
+use super::{must_redirect_stdout, take::to_standard_output};
 use crate::{
     context::Context,
     local_cluster::binaries::run_job,
-    output::{Report, counted, hint, or_dash, table, table_text, verdict_cell},
+    output::{
+        Report, counted, hint, or_dash, table, table_text,
+        terminal::{interruptible, print_note},
+        verdict_cell,
+    },
 };
 
 const EXAMPLES: &str = "\
 Examples:
   bazaar recover data/replica-1 --to recovered.backup
-  bazaar recover data/replica-? --to recovered.backup
+  bazaar recover data/replica-? --to - | bazaar restore -
 
 Use this if a majority of the replicas is lost or corrupt, if all addresses have changed, or to undo a restore. It \
 applies the newest log to the newest intact state and reports what may be missing. The source directories are not \
 modified. Pass the backup to 'bazaar restore'.
 
-If entries are known to have existed but cannot be read, it writes the backup without them and exits with code 1.";
+If entries are known to have existed but cannot be read, it exits with code 1. It then writes a file without them, but \
+nothing to stdout, so that a pipe cannot restore such a backup unseen.";
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
@@ -30,7 +41,8 @@ pub struct RecoverArgs {
     /// Data directories of stopped replicas. Pass every surviving one, even corrupt ones.
     #[arg(required = true, value_name = "REPLICA_DIR")]
     directories: Vec<PathBuf>,
-    /// The backup file to create, which must not exist. Its disk needs twice the size of the data.
+    /// The backup file to create, which must not exist, or - for stdout. Its disk needs twice the size of the data; for
+    /// stdout, that of TMPDIR or /var/tmp does.
     #[arg(long, value_name = "FILE")]
     to: PathBuf,
 }
@@ -65,14 +77,12 @@ impl Report for RecoverReport {
         let mut parts = vec![
             table_text(&rows),
             notes.join("\n"),
-            format!(
-                "recovered {} of cluster {cluster_id} (log index {index}) into {}",
-                counted(*orders, "order"),
-                self.file.display()
-            ),
+            format!("recovered {} of cluster {cluster_id} (log index {index})", counted(*orders, "order")),
             missing(&self.recovered),
-            format!("restore it with: {}", hint::command("restore").arguments(hint::path_word(&self.file))),
         ];
+        if self.file != Path::new(STANDARD_STREAM) {
+            parts.push(format!("restore it with: {}", hint::command("restore").arguments(hint::path_word(&self.file))));
+        }
         parts.retain(|part| !part.is_empty());
         parts.join("\n\n")
     }
@@ -107,14 +117,35 @@ fn missing(recovered: &Recovered) -> String {
 /// Runs `bazaar recover`. Fails after printing its report if log entries are known to be lost.
 pub async fn run(context: &Context, args: RecoverArgs) -> Result<()> {
     let RecoverArgs { directories, to } = args;
-    let mut job = vec!["recover".into(), "--".into(), to.clone().into()];
-    job.extend(directories.into_iter().map(PathBuf::into_os_string));
-    let report = RecoverReport { file: to, recovered: context.printer.wait_for("the recovery", run_job(&job)).await? };
-    context.printer.print(&report);
-    ensure!(
-        report.recovered.lost_through.is_none(),
-        "the backup is missing log entries after index {}; restore it only if no other directory or backup has more",
-        report.recovered.index
-    );
+    let recover_into = async |file: &Path| {
+        let mut job = vec!["recover".into(), "--".into(), file.into()];
+        job.extend(directories.iter().map(Into::into));
+        let recovered = context.printer.wait_for("the recovery", run_job(&job)).await?;
+        anyhow::Ok(RecoverReport { file: to.clone(), recovered })
+    };
+    if to != Path::new(STANDARD_STREAM) {
+        let report = recover_into(&to).await?;
+        context.printer.print(&report);
+        return must_have_no_gap(&report.recovered, "restore it only if no other directory or backup has more");
+    }
+    must_redirect_stdout()?;
+    // Not /tmp, which is often in memory.
+    let parent = PathBuf::from(std::env::var_os("TMPDIR").unwrap_or("/var/tmp".into()));
+    let scratch = tempfile::Builder::new().prefix("bazaar-recover-").tempdir_in(&parent);
+    let scratch = scratch.with_context(|| format!("cannot write to {}; set TMPDIR", parent.display()))?;
+    interruptible(async {
+        let file = scratch.path().join("backup");
+        let report = recover_into(&file).await?;
+        print_note(&context.printer.line(&report, || report.to_text(false)));
+        must_have_no_gap(&report.recovered, "nothing was written; to restore it anyway, write it to a file first")?;
+        let backup = BufReader::new(File::open(file)?);
+        drop(scratch);
+        spawn_blocking(|| to_standard_output(backup)).await?.map(drop)
+    })
+    .await
+}
+
+fn must_have_no_gap(Recovered { lost_through, index, .. }: &Recovered, hint: &str) -> Result<()> {
+    ensure!(lost_through.is_none(), "the backup is missing log entries after index {index}; {hint}");
     Ok(())
 }

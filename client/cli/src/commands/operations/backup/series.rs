@@ -2,16 +2,12 @@
 
 use std::{
     fs,
-    io::{self, Read},
     num::NonZeroUsize,
     path::{Path, PathBuf},
 };
 
 use anyhow::{Context as _, Result};
-use bazaar_runtime::{
-    backup::{Manifest, Reader},
-    storage::disk::has_room_for_replica,
-};
+use bazaar_runtime::backup::{Manifest, Reader};
 use time::OffsetDateTime;
 
 use crate::api::admin::Replica;
@@ -26,40 +22,6 @@ pub(super) const PARTIAL: &str = "orders.backup.partial";
 pub(super) fn name_at(utc: OffsetDateTime) -> String {
     let (hour, minute, second, milli) = utc.to_hms_milli();
     format!("orders-{}T{hour:02}{minute:02}{second:02}.{milli:03}Z.backup", utc.date())
-}
-
-/// Wraps the download of a backup, and fails when the disk of `directory` is nearly full.
-///
-/// Backups with `--keep` usually run unattended, often on the disk of a replica. If they filled that disk, the replica
-/// would have to stop taking trades.
-pub(super) struct FreeSpaceGuard<R> {
-    input: R,
-    directory: PathBuf,
-    /// The bytes read so far. They serve as an estimate of the replica's data, which is at least as large as its
-    /// backup.
-    bytes: u64,
-}
-
-impl<R> FreeSpaceGuard<R> {
-    pub(super) fn new(input: R, directory: PathBuf) -> Self {
-        Self { input, directory, bytes: 0 }
-    }
-}
-
-impl<R: Read> Read for FreeSpaceGuard<R> {
-    /// Reads the next bytes of the download. Fails if the disk no longer has the free space that a replica needs.
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if !has_room_for_replica(&self.directory, self.bytes) {
-            let text = format!(
-                "the disk of {} is nearly full; delete old backups, or choose another directory",
-                self.directory.display()
-            );
-            return Err(io::Error::new(io::ErrorKind::StorageFull, text));
-        }
-        let count = self.input.read(buffer)?;
-        self.bytes += count as u64;
-        Ok(count)
-    }
 }
 
 /// Lists the backups in `directory` other than `new`, the newest first.

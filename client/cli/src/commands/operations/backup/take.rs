@@ -20,8 +20,9 @@ use bazaar_protocol::{
 };
 use bazaar_runtime::{
     Caller,
-    backup::{ArchiveError, NullSink, Verified, read_archive},
+    backup::{ArchiveError, NullSink, Reader, Verified},
     http::blocking::{BodyReader, consume},
+    storage::disk::require_room,
 };
 use futures::future::join_all;
 use reqwest::Response;
@@ -124,21 +125,28 @@ impl<R: Read, W: Write> Read for Tee<R, W> {
     }
 }
 
-/// Copies a backup to `output` while verifying its checksums. Blocks.
-fn copy_verified(input: impl Read, output: &File) -> Result<Verified> {
-    read_archive(Tee { input, output }, &mut NullSink).map_err(|error| match error {
+/// Copies a backup to `output` while verifying its checksums. If `path` names that file, its disk must have room for the
+/// backup beside a replica, because the two often share one. Blocks.
+fn copy_verified(input: impl Read, output: &File, path: Option<&Path>) -> Result<Verified> {
+    let explain = |error| match error {
         // "Unreadable" would mislead, because no file is read here. Return the inner error, which says whether
         // receiving or writing failed.
-        ArchiveError::Unreadable(error) => error.into(),
+        ArchiveError::Unreadable(error) => anyhow::Error::new(error),
         error => error.into(),
-    })
+    };
+    let backup = Reader::open(Tee { input, output }).map_err(explain)?;
+    let bytes = backup.manifest().bytes();
+    if let Some(Err(error)) = path.map(|path| require_room(path, bytes, bytes)) {
+        bail!("{error}; delete old backups, or choose another disk");
+    }
+    backup.unpack(&mut NullSink).map_err(explain)
 }
 
 /// Writes a backup to stdout while verifying it. A closed pipe is an error here, because the reader would have
 /// a truncated backup. Blocks.
-pub(super) fn to_standard_output(input: BodyReader) -> Result<Verified> {
+pub(super) fn to_standard_output(input: impl Read) -> Result<Verified> {
     let output = File::from(io::stdout().as_fd().try_clone_to_owned().context("cannot use stdout")?);
-    let verified = copy_verified(input, &output)?;
+    let verified = copy_verified(input, &output, None)?;
     if output.metadata().is_ok_and(|found| found.is_file()) {
         output.sync_all().context("cannot sync stdout")?;
     }
@@ -197,7 +205,7 @@ impl DraftFile {
 
     /// Writes the backup from `input` while verifying it, fsyncs it, and gives it its final name. Blocks.
     pub(super) fn fill(mut self, input: impl Read) -> Result<Verified> {
-        let verified = copy_verified(input, &self.output)?;
+        let verified = copy_verified(input, &self.output, Some(&self.partial))?;
         let shown = self.file.display();
         self.output.sync_all().with_context(|| format!("cannot sync {shown}"))?;
         must_not_exist(&self.file)?;

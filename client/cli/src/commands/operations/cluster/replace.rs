@@ -9,6 +9,7 @@ use std::{
 
 use anyhow::{Context as _, Result, bail, ensure};
 use bazaar_protocol::{ReplicaId, config::ClusterConfig};
+use bazaar_runtime::storage::disk::is_mount_point;
 use tokio::time::{Instant, sleep};
 
 use crate::{
@@ -16,7 +17,6 @@ use crate::{
     commands::operations::members,
     local_cluster::{LocalCluster, Name, PAUSE, READY_TIMEOUT, did_not_start},
     output::{hint, terminal::print_note},
-    system::is_mount_point,
 };
 
 /// Gives a replica an empty data directory, lets it rejoin the cluster, and prints the new members. If a check fails

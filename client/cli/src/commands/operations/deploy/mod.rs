@@ -9,7 +9,7 @@
 //! | May this bundle replace what a host has? | `check` | `succession.rs` |
 //! | Who may reach the internal ports? | `firewall` | `firewall.rs` |
 //!
-//! Operators run the scripts, not this command, so `bazaar --help` does not list it.
+//! Operators run it only through the scripts and the guides' blocks, so `bazaar --help` does not list it.
 
 mod firewall;
 mod rolling;

@@ -2,8 +2,9 @@
 //!
 //! The command takes two steps. First it *uploads* the backup to every replica that responds. They verify it while the
 //! old cluster keeps trading. Then it tells one replica after the other to *switch*: to set its data aside, and restart
-//! with the backup as a member of the new cluster. When a majority has switched, the old cluster has lost its quorum,
-//! and the new one elects a leader.
+//! with the backup as a member of the new cluster. The others switch only when the first is back, because whatever
+//! keeps it from starting would stop them too. When a majority has switched, the old cluster has lost its quorum, and
+//! the new one elects a leader.
 //!
 //! The command keeps no record of its own. For example, it is killed after replica 3 has switched. The next run, on any
 //! computer, reads the plan from replica 3, finds the uploads of the other two in it, and only switches those.
@@ -15,6 +16,7 @@ mod report;
 mod upload;
 
 use std::{
+    collections::BTreeSet,
     path::PathBuf,
     time::{Duration, Instant, SystemTime},
 };
@@ -25,6 +27,7 @@ use bazaar_protocol::{
     api::restore::{RestorePlan, SwitchRequest, UploadQuery},
     config::ClusterConfig,
 };
+use bazaar_runtime::backup::Manifest;
 use bazaar_shop::Timestamp;
 use clap::Args;
 use futures::future::join_all;
@@ -38,13 +41,16 @@ use self::{
     report::RestoreReport,
     upload::{Backup, Failures},
 };
+use super::utc;
 use crate::{
     api::{
-        admin::{Replica, ready},
+        admin::{LOOK_TIMEOUT, Replica, ready},
+        frontend::find_orders,
         health::overview,
     },
     context::Context,
     output::{
+        counted,
         exit::{CliError, Exit, Failure, with_hint},
         hint,
     },
@@ -67,6 +73,7 @@ Examples:
   bazaar restore orders.backup --discard-orders bazaar-5f0c2a9d81e3b746
   gunzip <orders.backup.gz | bazaar restore -
 
+Stop the clients first, because units that were sold after the backup are for sale again at once. \
 A majority of the replicas must be running. They verify the backup before any of them stops, and keep their old data. \
 The restored cluster gets a new id. If the command is interrupted, run it again. To undo it, see docs/guides/backup.md.";
 
@@ -86,15 +93,16 @@ struct Restore<'a> {
     config: ClusterConfig,
     replicas: Vec<Replica>,
     consent: Vec<String>,
+    manifest: Manifest,
 }
 
 /// Runs `bazaar restore`.
 pub async fn run(context: &Context, RestoreArgs { file, discard_orders }: RestoreArgs) -> Result<()> {
     let config = context.cluster()?;
     let replicas = Replica::all(&config, context.frontend.caller());
-    let restore = Restore { context, config, replicas, consent: discard_orders };
     let shown = file.display().to_string();
     let mut backup = spawn_blocking(move || Backup::open(&file)).await??;
+    let restore = Restore { context, config, replicas, consent: discard_orders, manifest: backup.manifest.clone() };
     let result = carry_out(&restore, &mut backup, &shown).await;
     context.printer.wait_for("the end of the input", backup.content.skip_rest()).await;
     result
@@ -112,7 +120,7 @@ async fn carry_out(restore: &Restore<'_>, Backup { id, manifest, content }: &mut
         let sent = context.printer.wait_for("the replicas to verify the backup", upload::send(content, lacking)).await;
         failures = sent.with_context(|| format!("cannot restore {shown}, and no replica has stopped"))?;
     }
-    let (plan, switched) = restore.switch_all(id, &manifest.cluster_id, &failures).await?;
+    let (plan, switched) = restore.switch_all(id, &failures).await?;
     let seen = context.printer.wait_for("the new cluster to start", restore.wait_started(&plan, &switched)).await?;
     // So that the next command sees the new cluster. These processes need not be running, though.
     let caller = context.frontend.caller();
@@ -186,16 +194,41 @@ impl Restore<'_> {
                 );
                 CliError::new(Exit::Refused, why)
             }
-            Refusal::NoConsent(clusters) => {
-                let flags: Vec<String> = clusters.iter().map(|id| format!("--discard-orders {id}")).collect();
-                let why = format!(
-                    "a restore replaces cluster {}, and sets aside all its orders that the backup lacks; to agree, add: {}",
-                    Vec::from_iter(clusters).join(" and "),
-                    flags.join(" ")
-                );
-                CliError::new(Exit::Refused, why)
-            }
+            Refusal::NoConsent(clusters) => CliError::new(Exit::Refused, self.ask_consent(&clusters).await),
         })
+    }
+
+    /// Compares the backup with the `clusters` that it would replace, and says what to do before agreeing.
+    async fn ask_consent(&self, clusters: &BTreeSet<String>) -> String {
+        let Manifest { cluster_id: origin, orders, taken_unix_s, .. } = &self.manifest;
+        let mut text = format!(
+            "a restore sets aside all orders that the backup lacks\n  backup:   cluster {origin}, {}, as of {}",
+            counted(*orders, "order"),
+            utc(*taken_unix_s)
+        );
+        let overview = overview(&self.replicas).await;
+        for id in clusters {
+            let count = overview.healths().filter(|it| it.cluster_id.as_ref() == Some(id)).map(|it| it.orders).max();
+            let count = count.map_or("an unknown number of orders".into(), |count| counted(count, "order"));
+            text += &format!("\n  replaces: cluster {id}, {count}");
+            // Only a cluster that still has a leader can tell.
+            let cluster = self.context.frontend.of_cluster(Some(id));
+            if let Ok(Ok(newest)) = timeout(LOOK_TIMEOUT, find_orders(&cluster, None, None, None, 1)).await {
+                text.extend(newest.iter().map(|order| format!(", the last at {}", utc(order.time.millis() / 1_000))));
+            }
+        }
+        // Order numbers can be compared only within one cluster.
+        let after = if clusters.contains(origin) { *orders } else { 0 };
+        if !clusters.contains(origin) {
+            text += "\nthe backup is of ANOTHER cluster; check that it is the right file";
+        }
+        let save = hint::command("orders").arguments(format!("--after {after} --limit 1000000 --output json"));
+        let flags: Vec<String> = clusters.iter().map(|id| format!("--discard-orders {id}")).collect();
+        format!(
+            "{text}\nsold units will be for sale again, so stop the clients, and save the output of: {save}\n\
+             then restore, reconcile those orders, and reopen the shop\nto agree, add: {}",
+            flags.join(" ")
+        )
     }
 
     /// The consent to send to a replica: the id of its own cluster, if the operator has named it.
@@ -222,18 +255,15 @@ impl Restore<'_> {
         lacking.map(|(replica, seen)| (replica, UploadQuery { discard_orders: self.consent_for(seen) })).collect()
     }
 
-    /// Switches all replicas that can take part to the `backup` of the cluster `origin`. Returns the plan, and the
+    /// Switches all replicas that can take part to the `backup`. Returns the plan, and the
     /// replicas that this run has switched. `failures` are those of this run's upload.
-    async fn switch_all(
-        &self,
-        backup: &str,
-        origin: &str,
-        failures: &Failures,
-    ) -> Result<(RestorePlan, Vec<ReplicaId>)> {
+    async fn switch_all(&self, backup: &str, failures: &Failures) -> Result<(RestorePlan, Vec<ReplicaId>)> {
         let mut switched = Vec::new();
         let mut obstacle = String::new();
         // A replica that has agreed to a plan is silent while it restarts. This run must not make a second plan then.
         let mut begun: Option<RestorePlan> = None;
+        // The first replica that this run may have stopped.
+        let mut first = None;
         for _ in 0..ROUNDS_MAX {
             let (seen, course) = self.choose(backup).await?;
             if let Some((replica, _)) = self.without_upload(&seen, &course, backup).first() {
@@ -247,27 +277,61 @@ impl Restore<'_> {
             }
             let plan = course.resumed.clone().or(begun.clone()).unwrap_or_else(|| {
                 let now_ms = Timestamp::of(SystemTime::now()).millis();
-                course::new_plan(&self.config.replicas, &seen, (backup, origin), now_ms, rand::random())
+                course::new_plan(
+                    &self.config.replicas,
+                    &seen,
+                    (backup, &self.manifest.cluster_id),
+                    now_ms,
+                    rand::random(),
+                )
             });
-            let switching = async {
-                for (replica, seen) in self.targets(&seen, &course) {
-                    let request = SwitchRequest { plan: Some(plan.clone()), discard_orders: self.consent_for(seen) };
-                    let response = replica.switch(&request).await;
-                    // Without a response, the replica may have agreed too.
-                    if !matches!(response, Err(Failure::Api(_))) {
-                        begun = Some(plan.clone());
-                    }
-                    response.map_err(|failure| (replica.id, failure))?;
-                    switched.push(replica.id);
+            let mut refused = None;
+            for (replica, seen) in self.targets(&seen, &course) {
+                // A resumed plan comes from a replica that is back already.
+                if let Some(first) = first.filter(|id| *id != replica.id && course.resumed.is_none()) {
+                    self.context
+                        .printer
+                        .wait_for(&format!("replica {first} to restart"), self.wait_back(first, &plan))
+                        .await?;
                 }
-                Ok(())
-            };
-            let Err((id, failure)) = switching.await else { return Ok((plan, switched)) };
+                let request = SwitchRequest { plan: Some(plan.clone()), discard_orders: self.consent_for(seen) };
+                let response = replica.switch(&request).await;
+                // Without a response, the replica may have agreed too.
+                if !matches!(response, Err(Failure::Api(_))) {
+                    begun = Some(plan.clone());
+                    first.get_or_insert(replica.id);
+                }
+                if let Err(failure) = response {
+                    refused = Some((replica.id, failure));
+                    break;
+                }
+                switched.push(replica.id);
+            }
+            let Some((id, failure)) = refused else { return Ok((plan, switched)) };
             obstacle = format!("cannot switch replica {id}: {}", with_hint(&failure));
             ensure!(!failure.is_denied(), CliError::caused_by(&failure, obstacle));
             sleep(ROUND_PAUSE).await;
         }
         bail!(unfinished(&obstacle))
+    }
+
+    /// Waits until replica `id` runs as a member of the cluster of `plan`.
+    async fn wait_back(&self, id: ReplicaId, plan: &RestorePlan) -> Result<()> {
+        let replica = Replica::new(self.config.replica(id)?, self.context.frontend.caller());
+        let started = Instant::now();
+        let mut listened = started;
+        while started.elapsed() < START_TIMEOUT && listened.elapsed() < STRAGGLER_TIMEOUT {
+            match replica.health().await {
+                Ok(health) if health.cluster_id.as_ref() == Some(&plan.cluster_id) => return Ok(()),
+                // A replica that is busy with its switch has its port open. One that has exited does not.
+                Err(Failure::Refused(_) | Failure::Broken(_)) => {}
+                _ => listened = Instant::now(),
+            }
+            sleep(PAUSE).await;
+        }
+        bail!(unfinished(&format!(
+            "replica {id} has not come back, so the others keep running; read its log and start it"
+        )))
     }
 
     /// Waits until the cluster of `plan` has a leader, and the `switched` replicas are back. Returns the last survey.
