@@ -25,8 +25,19 @@ jobs:
     needs: tag
     uses: $/.github/workflows/ci.yml
 
+  upgrade:
+    needs: tag
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with: { persist-credentials: false, fetch-depth: 0 }
+      - run: rustup default 1.95
+      - run: sudo apt-get update && sudo apt-get install --yes libclang-dev
+      - run: scripts/check/upgrade
+
   release:
-    needs: [dependencies, ci]
+    needs: [dependencies, ci, upgrade]
     runs-on: ubuntu-24.04
     permissions:
       contents: write # to create the release

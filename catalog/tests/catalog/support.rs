@@ -32,7 +32,7 @@ use bazaar_runtime::{
     link::{Dialer, Hello, Link, LinkSender},
     security::tls::{Connector, Identity},
 };
-use bazaar_shop::{
+use bazaar_shop::{codec::Extensible, 
     Operation, Outcome, Rejection, Stock, StockChange, StockName, inventory::decide_listing, order::Decision,
 };
 use bazaar_test_support::{openapi, wait::WAIT_MAX};
@@ -213,7 +213,7 @@ async fn connect_client(State(leader): State<Arc<FakeLeader>>, request: Request)
                     };
                     link.reply(caller, &outcome);
                 }
-                _ => link.send(&leader.report(), None),
+                _ => link.send(&Extensible(leader.report()), None),
             }
         }
     });

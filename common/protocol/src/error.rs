@@ -262,7 +262,7 @@ impl ApiError {
 
     /// The error for a request that requires a newer cluster version.
     pub fn upgrading() -> Self {
-        let message = "the cluster is being upgraded; this request works when all replicas run the new version";
+        let message = "the cluster is being upgraded; this request works when all servers run the new version";
         Self::new(ErrorKind::Upgrading, message).with_outcome(CommitStatus::NotApplied)
     }
 

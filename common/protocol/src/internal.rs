@@ -12,7 +12,7 @@
 
 use std::{collections::BTreeMap, marker::PhantomData, net::SocketAddr, time::Duration};
 
-use bazaar_shop::{
+use bazaar_shop::{codec::Extensible, 
     digest::StocksChecksum,
     inventory::{Stock, StockChange},
     limits::STOCK_NAME_BYTES_MAX,
@@ -80,7 +80,7 @@ impl Protocol for ClientHello {
     const PATH: &str = "/link";
     const UP_BYTES_MAX: usize = INTERNAL_BODY_BYTES_MAX;
     type Up = ToReplica;
-    type Down = StatusReport;
+    type Down = Extensible<StatusReport>;
 }
 
 /// What a frontend or the catalog sends to a replica.
@@ -129,7 +129,7 @@ impl Shared {
 /// A hash of each shared configuration item that a process has loaded.
 pub type Fingerprints = BTreeMap<Shared, u64>;
 
-/// What frontends and the catalog need to know about a replica.
+/// What frontends and the catalog need to know about a replica. New fields go last; see [`Extensible`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StatusReport {
     pub role: Role,

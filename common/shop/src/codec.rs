@@ -1,9 +1,9 @@
 //! The record format on disk and on the wire: a version byte, then postcard.
 //!
 //! Postcard stores neither field names nor a field count, so a type that gains a field has a new layout. A new
-//! variant at the end of an enum changes no existing record.
+//! variant at the end of an enum changes no existing record, and neither does a new field of an [`Extensible`].
 
-use serde::{Serialize, de::DeserializeOwned};
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de::DeserializeOwned};
 
 /// The first byte of every record.
 pub const RECORD_VERSION: u8 = 1;
@@ -19,6 +19,31 @@ pub enum DecodeError {
     Corrupt(#[from] postcard::Error),
     #[error("corrupt record: {0} unexpected bytes at its end")]
     Trailing(usize),
+}
+
+/// A struct to which a later release may append fields, such as a status message.
+///
+/// It is sent with its length, so an older reader skips the new fields. A newer reader gets zeros for the fields that
+/// the sender lacks, which postcard decodes as `None`, `false`, 0 or an empty list. Nested types cannot grow this way.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Extensible<T>(pub T);
+
+/// How many fields the sender of an [`Extensible`] may lack. Each one is read from a zero byte.
+const MISSING_FIELDS_MAX: usize = 64;
+
+impl<T: Serialize> Serialize for Extensible<T> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut fields = Vec::with_capacity(128);
+        postcard::serialize_with_flavor(&self.0, Append(&mut fields)).map_err(serde::ser::Error::custom)?;
+        serializer.serialize_bytes(&fields)
+    }
+}
+
+impl<'de, T: DeserializeOwned> Deserialize<'de> for Extensible<T> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let fields = [<&[u8]>::deserialize(deserializer)?, &[0; MISSING_FIELDS_MAX]].concat();
+        postcard::from_bytes(&fields).map(Self).map_err(serde::de::Error::custom)
+    }
 }
 
 /// Encodes a value as a record: the version byte, then the value in postcard.
@@ -74,4 +99,19 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
 fn decode_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, DecodeError> {
     let (value, rest) = postcard::take_from_bytes(body)?;
     if rest.is_empty() { Ok(value) } else { Err(DecodeError::Trailing(rest.len())) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn releases_with_more_and_with_fewer_fields_read_each_other() {
+        type Old = (Extensible<(u64, bool)>, char);
+        type New = (Extensible<(u64, bool, Option<String>, Vec<u8>)>, char);
+        let old: Old = (Extensible((300, true)), 'x');
+        let new: New = (Extensible((300, true, Some("zone".into()), vec![7])), 'x');
+        assert_eq!(decode::<Old>(&encode(&new)).unwrap(), old);
+        assert_eq!(decode::<New>(&encode(&old)).unwrap(), (Extensible((300, true, None, Vec::new())), 'x'));
+    }
 }

@@ -21,7 +21,7 @@ use bazaar_runtime::{
     process::open_files,
     security::{agreement::Comparison, tls::Identity},
 };
-use bazaar_shop::Operation;
+use bazaar_shop::{version::ClusterVersion, codec::Extensible, Operation};
 use futures::{StreamExt, stream::FuturesUnordered};
 use tokio_util::sync::CancellationToken;
 use utoipa_axum::router::OpenApiRouter;
@@ -56,6 +56,7 @@ pub(super) fn routes(replica: Arc<Replica>, tls: &Tls, closing: CancellationToke
 async fn accept_catalog(State(links): State<Arc<Links>>, request: Request) -> Result<Response, ApiFailure> {
     let replica = &links.replica;
     let hello = Hello::<CatalogHello>::of(&request, Identity::Replica(replica.view.id()), replica.view.cluster_id())?;
+    admit_version(&links.replica, hello.binary_version)?;
     let (response, link) = hello.accept(replica.view.cluster_id());
     replica.catalog.connect(hello.details.incarnation, link)?;
     Ok(response)
@@ -67,29 +68,35 @@ async fn accept_client(State(links): State<Arc<Links>>, request: Request) -> Res
     // Record which cluster the caller expects, before the next line can reject the caller for expecting another one.
     replica.node.claims.note(&request, replica.view.id());
     let hello = Hello::<ClientHello>::of(&request, Identity::Replica(replica.view.id()), replica.view.cluster_id())?;
+    admit_version(&links.replica, hello.binary_version)?;
     let Some(slot) = links.slots.try_take_one(&Client::current()) else {
         return Err(ApiFailure::new(ErrorKind::Overloaded, "too many frontends are connected"));
     };
     let (response, link) = hello.accept(replica.view.cluster_id());
     let client = LinkedClient { replica, who: hello.from, link: link.sender() };
     tokio::spawn(links.closing.clone().run_until_cancelled_owned(async move {
-        client.serve(link, hello.details).await;
+        client.serve(link, hello).await;
         drop(slot);
     }));
     Ok(response)
+}
+
+/// Records the release of a linked process, and fails if it is too old for the cluster.
+fn admit_version(replica: &Replica, binary: ClusterVersion) -> Result<(), ApiError> {
+    replica.node.client_versions.admit(binary, replica.state.cluster_version(), Instant::now())
 }
 
 /// A frontend or the catalog, at the other end of one link.
 struct LinkedClient {
     replica: Arc<Replica>,
     who: Identity,
-    link: LinkSender<StatusReport>,
+    link: LinkSender<Extensible<StatusReport>>,
 }
 
 impl LinkedClient {
     /// Serves the link until it closes or the client disconnects. It executes calls concurrently and responds to health
     /// checks. If `hello` requests it, it also sends each change of this replica's status.
-    async fn serve(&self, mut link: Link<StatusReport, ToReplica>, hello: ClientHello) {
+    async fn serve(&self, mut link: Link<Extensible<StatusReport>, ToReplica>, hello: Hello<ClientHello>) {
         let mut calls = FuturesUnordered::new();
         let mut status = self.replica.reporter.watch();
         // Treat the current status as a change, so that a subscribed client gets it immediately.
@@ -101,8 +108,8 @@ impl LinkedClient {
         let last_state = loop {
             let received = tokio::select! {
                 biased;
-                Ok(()) = status.changed(), if hello.wants_status => {
-                    self.link.send(&self.replica.reporter.report(), None);
+                Ok(()) = status.changed(), if hello.details.wants_status => {
+                    self.link.send(&Extensible(self.replica.reporter.report()), None);
                     continue;
                 }
                 Some(()) = calls.next() => continue,
@@ -114,11 +121,15 @@ impl LinkedClient {
             }
             match message {
                 ToReplica::CheckHealth { frontend, warnings, fingerprints } => {
+                    if admit_version(&self.replica, hello.binary_version).is_err() {
+                        // Its next handshake tells it why.
+                        break LinkState::Silent;
+                    }
                     public = frontend.filter(|_| self.who == Identity::Frontend).or(public);
                     comparison.update(&own_name, &self.name(public), &fingerprints, Instant::now());
                     self.replica.heard_warnings.lock().insert(self.name(public), warnings);
                     self.note(public, if self.link.is_unstable() { LinkState::Unstable } else { LinkState::Up });
-                    self.link.offer(&self.replica.reporter.report());
+                    self.link.offer(&Extensible(self.replica.reporter.report()));
                 }
                 ToReplica::Lead if self.who == Identity::Frontend => self.replica.transfers.offer_to_lead(),
                 ToReplica::Found { term, checks } if self.who == Identity::Frontend => {

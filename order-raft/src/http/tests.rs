@@ -13,7 +13,7 @@ use bazaar_runtime::{
     link::{Dialer, Link},
     security::tls::{Connector, Identity},
 };
-use bazaar_shop::Operation;
+use bazaar_shop::{codec::Extensible, Operation};
 use futures::future::join_all;
 use serde_json::{Value, json};
 
@@ -54,7 +54,7 @@ fn numbers(page: &Value, field: &str) -> Vec<u64> {
     page["data"].as_array().unwrap().iter().map(|item| item[field].as_u64().unwrap()).collect()
 }
 
-async fn link(cluster: &Cluster, from: Identity) -> Link<ToReplica, StatusReport> {
+async fn link(cluster: &Cluster, from: Identity) -> Link<ToReplica, Extensible<StatusReport>> {
     let address = cluster.config.replica(LEADER).unwrap().service.to_string();
     let mut dialer = Dialer::new(Connector::default(), from, Identity::Replica(LEADER), address);
     dialer.dial(ClientHello { wants_status: false }, Some(CLUSTER)).await.unwrap()

@@ -3,7 +3,7 @@
 //! The cluster version says which kinds of log entries all members can apply. While an operator replaces the binaries
 //! one by one, the version is unchanged, and the leader rejects operations that need a newer one.
 
-use std::{sync::Arc, time::Duration};
+use std::{sync::Arc, time::{Duration, Instant}};
 
 use bazaar_runtime::ticks;
 use bazaar_shop::{Command, version};
@@ -12,7 +12,7 @@ use crate::{node::Node, raft::types::LogCommand};
 
 const VERSION_EVERY: Duration = Duration::from_millis(200);
 
-/// Proposes a higher cluster version when this replica leads and all members' binaries support it. Never returns.
+/// Proposes a higher cluster version when this replica leads and all processes support it. Never returns.
 pub(crate) async fn run(node: Arc<Node>) {
     let mut ticks = ticks(VERSION_EVERY);
     loop {
@@ -23,10 +23,10 @@ pub(crate) async fn run(node: Arc<Node>) {
         // Collect the newest version that each other member supports, or `None` for an unreachable one. Learners count
         // too, because they apply the log. A learner that joins later with an old binary stops when it encounters the
         // newer version, and so never gets a vote.
-        let supported: Vec<_> =
+        let mut supported: Vec<_> =
             node.view.others().map(|id| Some(node.view.peers.get(id).status()?.binary_version)).collect();
-        // Add the version of this replica's own binary.
-        let supported = [&supported[..], &[Some(version::NEWEST)]].concat();
+        supported.push(Some(version::NEWEST));
+        supported.extend(node.client_versions.lowest(Instant::now()).map(Some));
         let Some(version) = version::next(node.state.cluster_version(), &supported) else { continue };
         if node.admit().is_err() {
             continue;
@@ -35,7 +35,7 @@ pub(crate) async fn run(node: Arc<Node>) {
         let entry = LogCommand::encode(&Command { version, time: node.clock.now(), operations: Vec::new() });
         let written = node.view.raft.client_write(entry).await;
         if written.is_ok() {
-            tracing::info!("all replicas are upgraded; the cluster version is now {version}");
+            tracing::info!("all processes are upgraded; the cluster version is now {version}");
         }
     }
 }

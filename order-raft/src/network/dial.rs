@@ -6,6 +6,7 @@ use std::{
     time::Instant,
 };
 
+use bazaar_shop::codec::Extensible;
 use bazaar_runtime::{
     link::Dialer,
     security::tls::{Connector, Identity},
@@ -71,7 +72,7 @@ async fn stay_connected(peers: Arc<Peers>, connector: Connector, hello: PeerHell
         match dialer.dial(hello, Some(&peers.cluster)).await {
             Ok(mut link) => {
                 peer.dialed(hello.kind).send_replace(Some(Ok(link.sender())));
-                while let Some((status, _)) = link.receive().await {
+                while let Some((Extensible(status), _)) = link.receive().await {
                     peer.state().status = Some((status, Instant::now()));
                     peers.changed.notify_waiters();
                 }

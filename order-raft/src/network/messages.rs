@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bazaar_protocol::internal::{Protocol, ReplyTo};
 use bazaar_runtime::{link::FRAME_BYTES_MAX, storage::disk::Room};
-use bazaar_shop::{Timestamp, version::ClusterVersion};
+use bazaar_shop::{codec::Extensible, Timestamp, version::ClusterVersion};
 use bytes::Bytes;
 use openraft::raft::{
     AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
@@ -42,7 +42,7 @@ impl Protocol for PeerHello {
     const PATH: &str = "/link/peer";
     const UP_BYTES_MAX: usize = FRAME_BYTES_MAX;
     type Up = ToPeer;
-    type Down = PeerStatus;
+    type Down = Extensible<PeerStatus>;
 }
 
 /// A call's reply address. The reply is a `T`, or an error message if the peer could not execute the call.
@@ -98,7 +98,8 @@ pub struct SnapshotOffer {
     pub files: Vec<SnapshotFile>,
 }
 
-/// The status that a replica reports to its peers over each control link that it has accepted.
+/// The status that a replica reports to its peers over each control link that it has accepted. New fields go last; see
+/// [`Extensible`].
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct PeerStatus {
     /// The time on the sender's machine.

@@ -6,6 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use bazaar_shop::codec::Extensible;
 use bazaar_protocol::config::{ClusterConfig, LeaseConfig, RaftTuning};
 use bazaar_runtime::{CallError, Clock, link::LinkSender};
 use parking_lot::{Mutex, MutexGuard};
@@ -220,7 +221,7 @@ pub(crate) struct PeerState {
     /// The peer's last status, and when it arrived. It is kept after the link has closed.
     pub(crate) status: Option<(PeerStatus, Instant)>,
     /// The newest links that the peer has dialed to this replica, indexed by [`LinkKind`].
-    pub(super) accepted: [Option<LinkSender<PeerStatus>>; 2],
+    pub(super) accepted: [Option<LinkSender<Extensible<PeerStatus>>>; 2],
     /// When the peer's last append arrived. Before its first append, this is when it opened its first link.
     pub(super) heard_at: Option<Instant>,
 

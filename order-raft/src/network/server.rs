@@ -24,7 +24,7 @@ use bazaar_runtime::{
     storage::disk::Room,
     ticks,
 };
-use bazaar_shop::{Timestamp, version};
+use bazaar_shop::{codec::Extensible, Timestamp, version};
 use futures::{StreamExt, stream::FuturesOrdered};
 use openraft::{
     EntryPayload,
@@ -170,7 +170,7 @@ fn has_room_for(entries: &[Entry], room: Room) -> bool {
 }
 
 /// Sends the `result` of a call back over `link` to its `caller`. An error is sent as its text.
-fn reply<T: Serialize>(link: &LinkSender<PeerStatus>, caller: PeerReply<T>, result: Result<T>) {
+fn reply<T: Serialize>(link: &LinkSender<Extensible<PeerStatus>>, caller: PeerReply<T>, result: Result<T>) {
     link.reply(caller, &result.map_err(|error| error.to_string()));
 }
 
@@ -178,7 +178,7 @@ impl<P: RaftPeer> Server<P> {
     /// Executes the calls that the replica `from` sends over `link`, until the link closes. Calls start in arrival
     /// order and run concurrently, but the steps of a snapshot run one at a time. Over a control link, this replica
     /// also sends its own status: periodically, and immediately when it loses or regains its leader.
-    async fn serve(self: Arc<Self>, mut link: Link<PeerStatus, ToPeer>, from: RaftId, kind: LinkKind) {
+    async fn serve(self: Arc<Self>, mut link: Link<Extensible<PeerStatus>, ToPeer>, from: RaftId, kind: LinkKind) {
         let sender = link.sender();
         let mut calls = FuturesOrdered::new();
         // The snapshot that is being received over this link, if any. Dropping the snapshot deletes its files.
@@ -208,9 +208,9 @@ impl<P: RaftPeer> Server<P> {
     }
 
     /// Collects the current status of this replica, which it sends to the peer `to`.
-    fn status(&self, to: RaftId) -> PeerStatus {
+    fn status(&self, to: RaftId) -> Extensible<PeerStatus> {
         let partly_received_bytes = self.peers.get(to).state().partly_received_bytes();
-        PeerStatus {
+        Extensible(PeerStatus {
             time: Timestamp::of(SystemTime::now()),
             binary_version: version::NEWEST,
             summary: self.condition.state.summary(),
@@ -222,12 +222,12 @@ impl<P: RaftPeer> Server<P> {
             partly_received_bytes,
             leads_term: *self.peers.leads_term.lock(),
             lost_leader: *self.peers.lost_leader.borrow(),
-        }
+        })
     }
 
     /// Executes one message from the replica `from`, and sends the reply over `link` if the message expects one. The
     /// message must not be a step of a snapshot transfer.
-    async fn execute(&self, message: ToPeer, link: &LinkSender<PeerStatus>, from: RaftId) {
+    async fn execute(&self, message: ToPeer, link: &LinkSender<Extensible<PeerStatus>>, from: RaftId) {
         match message {
             ToPeer::Append { request, lease, caller } => reply(link, caller, self.append(request, lease, from).await),
             // `Plain` puts a response into our wire format.
@@ -326,7 +326,7 @@ impl<P: RaftPeer> Server<P> {
         &self,
         step: ToPeer,
         incoming: Option<IncomingSnapshot>,
-        link: &LinkSender<PeerStatus>,
+        link: &LinkSender<Extensible<PeerStatus>>,
         from: RaftId,
     ) -> Option<IncomingSnapshot> {
         let (caller, continued) = match (step, incoming) {

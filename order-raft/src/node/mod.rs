@@ -28,6 +28,7 @@
 //!    reported that order 101 does not exist.
 //! ```
 
+pub(crate) mod client_versions;
 mod full_disks;
 pub mod members;
 pub(crate) mod read_index;
@@ -90,6 +91,7 @@ pub struct Node {
     /// These two tell whether the catalog belongs to another cluster.
     pub(crate) catalog: Arc<CatalogHolder>,
     pub(crate) claims: ClusterClaims,
+    pub(crate) client_versions: client_versions::ClientVersions,
     /// Lets a follower ask the leader for its commit index.
     pub(crate) caller: Caller,
 }

@@ -1,79 +1,125 @@
-//! Rolling upgrades work in any order, while clients trade. `scripts/check/upgrade` builds an
-//! earlier version and runs those tests.
+//! Rolling upgrades work in any order, while the oracle's clients trade. `scripts/check/upgrade` builds an earlier
+//! release and runs these tests.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
-use bazaar_harness::{Cluster, Name, cluster::wait_success, wait_until};
-use serde_json::{Value, json};
+use bazaar_harness::{
+    Cluster,
+    Name::{self, Catalog, Frontend, Replica},
+    traffic::{AllowedFailures, Traffic},
+    wait_until,
+};
+use bazaar_protocol::status::events::EventDetails;
 
-/// The directory containing the earlier version's binaries.
+/// The directory containing the earlier release's binaries.
 const PREVIOUS: &str = "BAZAAR_PREVIOUS_BIN_DIR";
-/// More requests than a test can send. SIGTERM ends the workload, which then still checks its orders.
-const ENDLESS: &str = "100000000";
-const TRADES: usize = 100;
+/// Short enough for a snapshot within seconds, and long enough for the oracle's copy of the log.
+const SHORT_LOG: &str = "raft.snapshot_every_entries = 200\nraft.log_kept_entries = 600";
 
-/// Sends a trade without validating against the API description, which changes with the upgrade.
-async fn trade(cluster: &Cluster, trade: Value) -> Result<(u16, Value)> {
-    let response = cluster.client().post(format!("{}/orders", cluster.url())).json(&trade).send().await?;
-    Ok((response.status().as_u16(), response.json().await?))
+#[derive(Debug, Clone, Copy)]
+enum Step {
+    Upgrade(Name),
+    RollBack(Name),
+    /// Makes this replica the leader, kills it, and restarts it when it needs a snapshot from the second one.
+    Crash(u64, u64),
 }
+use Step::{Crash, RollBack, Upgrade};
 
-/// The number of acknowledged orders in a workload's file. The file is created with the first order.
-fn acknowledged(records: &Path) -> usize {
-    std::fs::read_to_string(records).unwrap_or_default().lines().count()
-}
-
-/// Starts a cluster running the earlier version.
-async fn start_previous() -> Result<Cluster> {
-    let previous =
-        std::env::var_os(PREVIOUS).with_context(|| format!("{PREVIOUS} is not set; run scripts/check/upgrade"))?;
-    let mut cluster = Cluster::prepare("")?.with_product_timeouts()?;
-    cluster.bin_dir = Some(PathBuf::from(previous));
-    cluster.launch_all().await?;
-    Ok(cluster)
-}
-
-async fn upgrade(order: [Name; 5]) -> Result<()> {
-    let mut cluster = start_previous().await?;
-    let records = cluster.directory().join("acknowledged");
-    let arguments = ["workload", "--requests", ENDLESS, "--retry-s=60", "--clients", "4", "--prob", "0.5", "--records"];
-    let clients = cluster.start_bazaar("workload", &[&arguments[..], &[&records.to_string_lossy()]].concat())?;
-    cluster.bin_dir = None;
-    let limited = json!({"name": "S1", "type": "buy", "quantity": 1, "limit_price": 15.99, "reference": "cart 17"});
-    for name in order {
-        cluster.stop(name).await?;
-        cluster.launch(name, false)?;
-        cluster.wait_ready(name).await?;
-        let before = acknowledged(&records);
-        wait_until(format!("clients trade after the upgrade of {name}"), || async {
-            (acknowledged(&records) >= before + TRADES).then_some(())
-        })
-        .await?;
-        let (status, response) = trade(&cluster, limited.clone()).await?;
-        ensure!(status == 200, "{name} is upgraded, and a limited trade fails: {status} {response}");
-    }
-    wait_until("the cluster has the newest version", || async {
-        cluster.health(1).await.ok().filter(|health| health.cluster_version == bazaar_shop::version::NEWEST)
+async fn crash(cluster: &mut Cluster, traffic: &Traffic, victim: u64, successor: u64) -> Result<()> {
+    cluster.transfer(victim).await?;
+    cluster.kill(Replica(victim));
+    traffic.wait_new_trade().await?;
+    cluster.transfer(successor).await?;
+    let missed = cluster.health(successor).await?.last_log_index;
+    wait_until("the missed entries are purged", || async {
+        cluster.raft(successor).await.ok().filter(|raft| raft.log.first > missed)
     })
     .await?;
-    let with_account = json!({"name": "S1", "type": "buy", "quantity": 1, "account": "ann"});
-    let accepted = || async { trade(&cluster, with_account.clone()).await.ok().filter(|(status, _)| *status == 200) };
-    wait_until("requests of the newest version work", accepted).await?;
-    clients.signal("TERM")?;
-    let report = wait_success(clients).await?;
-    ensure!(report.contains("mismatches: 0"), "{report}");
-    cluster.check(Some(&records)).await.map(drop)
+    cluster.launch(Replica(victim), false)?;
+    wait_until("the snapshot is installed", || async {
+        let events = cluster.events(victim).await.ok()?;
+        events.into_iter().find(|event| matches!(event, EventDetails::SnapshotInstalled { .. }))
+    })
+    .await?;
+    cluster.wait_ready(Replica(victim)).await
+}
+
+async fn upgrade(steps: &[Step]) -> Result<()> {
+    let previous = std::env::var_os(PREVIOUS).map(PathBuf::from);
+    let previous = previous.with_context(|| format!("{PREVIOUS} is not set; run scripts/check/upgrade"))?;
+    let mut cluster = Cluster::prepare(SHORT_LOG)?.with_product_timeouts()?.with_frontends(2);
+    cluster.bin_dir = Some(previous.clone());
+    cluster.launch_all().await?;
+    let mut traffic = Traffic::new()?;
+    traffic.hurry();
+    for name in [Frontend(1), Frontend(2)] {
+        traffic.add_frontend(name.to_string(), cluster.url_of(name), AllowedFailures::Lost);
+    }
+    traffic.keep_copying_log(&cluster);
+    traffic.add_shop(&cluster.url_of(Catalog)).await?;
+    traffic.wait_trades().await?;
+    let backup = cluster.directory().join("old.backup");
+    cluster.run_bazaar("backup", &["backup", &backup.to_string_lossy()]).await?;
+    let old_version = cluster.health(1).await?.cluster_version;
+
+    let mut upgraded = Vec::new();
+    for &step in steps {
+        ensure!(cluster.health(1).await?.cluster_version == old_version, "the version rose before {step:?}");
+        match step {
+            Upgrade(name) => upgraded.push(name),
+            RollBack(name) => upgraded.retain(|other| *other != name),
+            Crash(..) => {}
+        }
+        let release_of = |name| (!upgraded.contains(&name)).then(|| previous.clone());
+        match step {
+            Upgrade(name) | RollBack(name) => {
+                cluster.bin_dir = release_of(name);
+                cluster.stop(name).await?;
+                cluster.launch(name, false)?;
+                cluster.wait_ready(name).await.with_context(|| format!("{step:?}"))?;
+            }
+            Crash(victim, successor) => {
+                cluster.bin_dir = release_of(Replica(victim));
+                crash(&mut cluster, &traffic, victim, successor).await.with_context(|| format!("{step:?}"))?;
+            }
+        }
+        traffic.wait_trades_and_lookups().await.with_context(|| format!("after {step:?}"))?;
+    }
+    wait_until("the cluster has the newest version", || async {
+        cluster.health(1).await.ok().filter(|health| health.cluster_version == health.binary_version)
+    })
+    .await?;
+
+    // The old CLI inspects and checks the new cluster, and restores the old backup into it.
+    cluster.bin_dir = Some(previous);
+    traffic.finish(&cluster).await?;
+    for command in [&["status"][..], &["log"], &["orders"], &["buy", "S1", "1"]] {
+        cluster.run_bazaar(command[0], command).await?;
+    }
+    cluster.restore(&backup).await?;
+    cluster.wait_all_ready().await?;
+    cluster.bin_dir = None;
+    cluster.check(None).await.map(drop)
 }
 
 #[tokio::test]
 #[cfg_attr(not(feature = "upgrade"), ignore = "needs scripts/check/upgrade")]
 async fn replicas_first() -> Result<()> {
-    upgrade([Name::Replica(1), Name::Replica(2), Name::Replica(3), Name::Catalog, Name::Frontend(1)]).await
+    upgrade(&[Replica(1), Replica(2), Replica(3), Catalog, Frontend(1), Frontend(2)].map(Upgrade)).await
 }
 
 #[tokio::test]
 #[cfg_attr(not(feature = "upgrade"), ignore = "needs scripts/check/upgrade")]
-async fn replicas_last() -> Result<()> {
-    upgrade([Name::Frontend(1), Name::Catalog, Name::Replica(3), Name::Replica(2), Name::Replica(1)]).await
+async fn frontends_first_with_a_rollback_before_the_last_replica() -> Result<()> {
+    let early = [Frontend(1), Frontend(2), Catalog, Replica(3), Replica(2)];
+    upgrade(&[&early.map(Upgrade)[..], &early.map(RollBack), &early.map(Upgrade), &[Upgrade(Replica(1))]].concat()).await
+}
+
+#[tokio::test]
+#[cfg_attr(not(feature = "upgrade"), ignore = "needs scripts/check/upgrade")]
+async fn host_by_host_with_failovers_and_snapshots_in_both_directions() -> Result<()> {
+    let first_host = [Replica(3), Frontend(1)].map(Upgrade);
+    let other_hosts = [Replica(2), Frontend(2), Replica(1), Catalog].map(Upgrade);
+    upgrade(&[&first_host[..], &[Crash(3, 2), Crash(2, 3)], &other_hosts].concat()).await
 }

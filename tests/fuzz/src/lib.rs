@@ -11,6 +11,8 @@
 mod backups;
 mod catalog_messages;
 mod data_files;
+#[cfg(test)]
+mod frozen;
 mod network;
 mod samples;
 mod state_machine;

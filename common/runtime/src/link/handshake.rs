@@ -13,6 +13,7 @@ use bazaar_protocol::{
     api::{cluster_number::is_cluster_id, headers::CLUSTER_ID},
     internal::Protocol,
 };
+use bazaar_shop::version::{self, ClusterVersion};
 use bytes::Bytes;
 use hyper_util::rt::TokioIo;
 use serde::{Deserialize, Serialize};
@@ -29,8 +30,8 @@ use crate::{
     security::tls::{Identity, Peer},
 };
 
-/// The value of the `Upgrade` header. Bump its version when releases can no longer read each other's messages.
-const PROTOCOL: &str = "bazaar-link/14";
+/// The value of the `Upgrade` header. Changing it rules out a rolling upgrade; CONTRIBUTING.md says how messages grow.
+const PROTOCOL: &str = "bazaar-link/15";
 const HELLO: &str = "bazaar-hello";
 const PADDING: &str = "bazaar-padding";
 const ERROR_BYTES_MAX: usize = 16 * 1024;
@@ -43,7 +44,14 @@ pub struct Hello<P> {
     pub to: Identity,
     /// `None` if the dialer has yet to learn its cluster.
     pub cluster: Option<String>,
+    /// The newest cluster version that the dialer's binary supports.
+    #[serde(default = "first_version")]
+    pub binary_version: ClusterVersion,
     pub details: P,
+}
+
+fn first_version() -> ClusterVersion {
+    version::FIRST
 }
 
 impl<P: Protocol> Hello<P> {

@@ -8,6 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use bazaar_shop::codec::Extensible;
 use bazaar_protocol::{
     ReplicaId,
     api::ServiceAddress,
@@ -159,7 +160,7 @@ impl Replicas {
                     self.note_address(&link);
                     self.links.lock().insert(id, link.sender());
                     link.offer(&self.health_check());
-                    while let Some((report, _)) = link.receive().await {
+                    while let Some((Extensible(report), _)) = link.receive().await {
                         self.update(|directory| directory.reported(id, link.cluster(), report));
                         // This link was opened before the process knew its cluster, and leads to a different cluster.
                         // Close it.

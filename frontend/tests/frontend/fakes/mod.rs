@@ -39,7 +39,7 @@ use bazaar_runtime::{
     process::{open_files, start::Replaced},
     security::tls::Identity,
 };
-use bazaar_shop::{
+use bazaar_shop::{codec::Extensible, 
     Cents, IdempotencyKey, Operation, Order, Outcome, Stock, StockName, Timestamp, Trade,
     basket::Basket,
     feed::OtherEvent,
@@ -517,7 +517,7 @@ async fn connect_replica(State((id, shared)): State<Replica>, request: Request) 
             let mut world = shared.world();
             match message {
                 _ if world.cluster_id != cluster => return,
-                ToReplica::CheckHealth { .. } => link.send(&world.report(id), None),
+                ToReplica::CheckHealth { .. } => link.send(&Extensible(world.report(id)), None),
                 ToReplica::Submit(operations, caller) => {
                     link.reply(caller, &world.submit(id, &operations).map_err(Into::into))
                 }

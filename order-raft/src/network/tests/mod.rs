@@ -15,7 +15,7 @@ use bazaar_runtime::{
     link::{Dialer, Link},
     security::tls::{Connector, Identity},
 };
-use bazaar_shop::Command;
+use bazaar_shop::{codec::Extensible, Command};
 use futures::{StreamExt, stream};
 use openraft::{
     RaftNetworkFactory, Snapshot,
@@ -373,14 +373,14 @@ async fn a_cancelled_snapshot_is_not_sent() {
 }
 
 /// Offers a snapshot of one file with the content `abcd`.
-async fn offer(server: &TestServer) -> Link<ToPeer, PeerStatus> {
+async fn offer(server: &TestServer) -> Link<ToPeer, Extensible<PeerStatus>> {
     let connection = offer_more(server).await;
     assert_eq!(server.incoming_directories(), 1);
     connection
 }
 
 /// As above, but an earlier snapshot's directory may still exist.
-async fn offer_more(server: &TestServer) -> Link<ToPeer, PeerStatus> {
+async fn offer_more(server: &TestServer) -> Link<ToPeer, Extensible<PeerStatus>> {
     let connection = snapshot_connection(server).await;
     let files = vec![SnapshotFile { name: "file".into(), bytes: 4, crc32: crc32fast::hash(b"abcd") }];
     let offer = SnapshotOffer { vote: Vote::new_committed(3, FIRST), meta: meta(), files };
@@ -388,7 +388,7 @@ async fn offer_more(server: &TestServer) -> Link<ToPeer, PeerStatus> {
     connection
 }
 
-async fn snapshot_connection(server: &TestServer) -> Link<ToPeer, PeerStatus> {
+async fn snapshot_connection(server: &TestServer) -> Link<ToPeer, Extensible<PeerStatus>> {
     let address = server.address.to_string();
     let mut dialer = Dialer::new(Connector::default(), Identity::Replica(1), Identity::Replica(2), address);
     dialer.dial(PeerHello { from: FIRST, to: SERVER_ID, kind: LinkKind::Bulk }, Some(CLUSTER)).await.unwrap()

@@ -17,7 +17,7 @@ use bazaar_order_raft::{
 };
 use bazaar_protocol::internal::ReplyTo;
 use bazaar_runtime::link::{Cause, FRAME_BYTES_MAX, Frame, next_frame};
-use bazaar_shop::{Timestamp, codec};
+use bazaar_shop::{codec::Extensible, Timestamp, codec};
 use bytes::BytesMut;
 use openraft::{
     EntryPayload,
@@ -91,7 +91,7 @@ fn request(frame: &[u8]) -> bool {
 
 /// Also converts the reply to an append, for several log positions of the append.
 fn response(frame: &[u8]) -> bool {
-    let Some(frame) = round_trip_bytes::<Frame<PeerStatus>>(frame) else { return false };
+    let Some(frame) = round_trip_bytes::<Frame<Extensible<PeerStatus>>>(frame) else { return false };
     let Frame::Reply(_, reply) = frame else { return true };
     round_trip_bytes::<Result<Plain<VoteResponse<TypeConfig>>, String>>(&reply);
     round_trip_bytes::<Result<Plain<TransferLeaderResponse<TypeConfig>>, String>>(&reply);
@@ -146,11 +146,11 @@ fn calls() -> Vec<ToPeer> {
     ]
 }
 
-fn reply(result: impl serde::Serialize) -> Frame<PeerStatus> {
+fn reply(result: impl serde::Serialize) -> Frame<Extensible<PeerStatus>> {
     Frame::Reply(7, codec::encode(&Ok::<_, String>(result)).into())
 }
 
-fn responses() -> Vec<Frame<PeerStatus>> {
+fn responses() -> Vec<Frame<Extensible<PeerStatus>>> {
     let appended = |response| reply(Appended { response, earlier_leases: Duration::from_millis(300) });
     let status = PeerStatus {
         time: Timestamp::from_millis(1_772_357_400_123),
@@ -178,7 +178,7 @@ fn responses() -> Vec<Frame<PeerStatus>> {
             actual: vote(),
         }))),
         reply(Plain(SnapshotResponse::<TypeConfig>::new(vote()))),
-        Frame::Message(status, Cause::default()),
+        Frame::Message(Extensible(status), Cause::default()),
         Frame::Pong { sent_at: Duration::from_secs(3) },
     ]
 }
