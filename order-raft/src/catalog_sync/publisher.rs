@@ -137,6 +137,9 @@ impl Publisher {
         now: MonotonicTime,
     ) -> Option<PublisherEffect> {
         let call = self.in_flight.take().expect("each call ends once");
+        // A matching checksum shows that `applied` is an index of this log, which then bounds `exposed`. The gate keeps
+        // the highest exposed index, so an impossible one would release all later trades without waiting for the caches.
+        let expected = expected.filter(|_| reply.exposed <= reply.applied);
         if expected != Some(reply.checksum) {
             // An unverified copy gets no lease and releases no trade.
             self.caught_up = false;
@@ -144,7 +147,7 @@ impl Publisher {
                 // At the same log index, the catalog and this replica have different stocks.
                 Some(_) => CatalogCopy::Foreign,
                 None if reply.applied > self.applied => CatalogCopy::Ahead { index: reply.applied, since: now },
-                // The copy is too old to be verified, so the whole inventory must replace it.
+                // The copy is too old to be verified or its reply is impossible, so the whole inventory must replace it.
                 None => CatalogCopy::NeedsInventory,
             };
             return None;
@@ -326,5 +329,16 @@ mod tests {
         publisher.step(PublisherEvent::Leading(false), MonotonicTime::ZERO);
         publisher.step(reply(1), MonotonicTime::ZERO);
         assert_eq!(publisher.step(PublisherEvent::Applied(10), MonotonicTime::ZERO), []);
+    }
+
+    #[test]
+    fn a_catalog_cannot_have_exposed_more_than_it_has_applied() {
+        for exposed in [5, 10, u64::MAX] {
+            let mut publisher = leading(9);
+            let reply = PublishReply { exposed, ..at_index(4) };
+            let event = PublisherEvent::Replied { expected: Some(reply.checksum), reply };
+            assert_eq!(publisher.step(event, MonotonicTime::ZERO), [PublisherEffect::SendInventory]);
+            assert!(!publisher.is_caught_up());
+        }
     }
 }

@@ -159,10 +159,20 @@ struct Progress {
 }
 
 impl Progress {
-    /// Whether anything has moved forward. A link that merely closes or reopens does not count.
-    fn is_ahead_of(&self, earlier: &Self) -> bool {
-        (self.term, self.committed) != (earlier.term, earlier.committed)
-            || self.lagging.iter().any(|(id, now)| earlier.lagging.get(id).is_some_and(|then| now > then))
+    /// Raises these high-water marks to `now`, and returns whether any rose. Bytes that are sent again after a reset do
+    /// not count, and neither does a link that merely closes or reopens.
+    fn advance(&mut self, now: Self) -> bool {
+        if (now.term, now.committed) != (self.term, self.committed) {
+            *self = now;
+            return true;
+        }
+        let mut has_risen = false;
+        for (id, position) in now.lagging {
+            let highest = self.lagging.entry(id).or_insert(position);
+            has_risen |= position > *highest;
+            *highest = position.max(*highest);
+        }
+        has_risen
     }
 }
 
@@ -177,9 +187,9 @@ impl Heartbeats {
     /// Why this replica must send no heartbeats if it leads; `None` if it should send them. Call it several times a
     /// second.
     pub(crate) fn why_silent(&mut self, seen: &Observation<'_>, now: Instant) -> Option<Silence> {
-        let earlier = std::mem::replace(&mut self.progress, seen.progress());
+let has_advanced = self.progress.advance(seen.progress());
         let patience = seen.patience().filter(|_| seen.awaits_commit);
-        if patience.is_none() || self.progress.is_ahead_of(&earlier) {
+        if patience.is_none() || has_advanced {
             self.stalled_since = None;
         }
         if !seen.reaches_quorum() {
@@ -293,6 +303,7 @@ mod tests {
                 },
                 Some(NoProgress),
             ),
+            ("the same bytes arrive again", 3, |seen, second| voter(seen, 2).partly_received_bytes = second % 3 * 80_000, Some(NoProgress)),
             ("one link of four flaps", 5, |seen, second| lose(seen, &[2][..second % 2]), Some(NoProgress)),
             ("a follower's disk hangs", 3, |seen, _| voter(seen, 2).unsynced_for = UNSYNCED_MAX, None),
             ("one disk of five hangs", 5, |seen, _| voter(seen, 2).unsynced_for = UNSYNCED_MAX, Some(NoProgress)),

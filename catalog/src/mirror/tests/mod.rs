@@ -285,3 +285,10 @@ fn a_snapshot_invalidates_and_replaces_all_stocks() {
     assert_eq!(fetch(&mut mirror, cache, "A").value, Some(stock("A", 7, 9)));
     assert_eq!(mirror.exposed(), 20);
 }
+
+#[test]
+fn a_grant_for_a_request_that_was_not_sent_yet_is_no_lease() {
+    let mut mirror = mirror();
+    mirror.lease_granted(at(90_000), LeaseGrant { duration: Duration::from_secs(1), floor: 10 }, at(2_000));
+    assert_eq!(mirror.serving(at(2_001)), Serving::NoLease);
+}

@@ -209,8 +209,8 @@ impl Cache {
     pub fn renewed(&mut self, asked_at: MonotonicTime, duration: Duration, now: MonotonicTime) {
         let end = asked_at.plus(duration);
         // A slow reply can carry a lease that has already expired, or that ends before the current one. Ignore the
-        // former, and keep whichever end is later.
-        if end > now {
+        // former, and keep whichever end is later. No request was sent in the future, so ignore such a reply too.
+        if (asked_at..end).contains(&now) {
             self.lease_end = self.leased_until(now).max(Some(end));
         }
     }

@@ -205,3 +205,10 @@ fn the_lease_and_the_entries_end_with_the_link() {
     renew(&mut cache, 3, LEASE_MS, 4);
     assert_eq!(cache.lookup(&name("A"), at(5)), Lookup::Miss);
 }
+
+#[test]
+fn a_reply_to_a_request_that_was_not_sent_yet_extends_no_lease() {
+    let mut cache = leased(&["A"]);
+    renew(&mut cache, 100 * LEASE_MS, LEASE_MS, 2);
+    assert!(!is_hit(&mut cache, "A", LEASE_MS + 1));
+}
