@@ -302,7 +302,9 @@ impl Mirror {
         // The lease is measured from the request, so it expires here no later than on the leader, which measures from
         // the grant. Measuring from the response would let a delayed response extend the lease past the leader's wait.
         // The leader only echoes `asked_at`, so a time in the future belongs to no request.
-        if asked_at <= now { self.grants.add(grant.floor, asked_at.plus(grant.duration), now); }
+        if asked_at <= now {
+            self.grants.add(grant.floor, asked_at.plus(grant.duration), now);
+        }
     }
 
     /// Grants a lease to the frontend that owns `cache`, and returns its duration. The frontend may serve lookups from

@@ -32,8 +32,9 @@ use bazaar_runtime::{
     link::{Dialer, Hello, Link, LinkSender},
     security::tls::{Connector, Identity},
 };
-use bazaar_shop::{codec::Extensible, 
-    Operation, Outcome, Rejection, Stock, StockChange, StockName, inventory::decide_listing, order::Decision,
+use bazaar_shop::{
+    Operation, Outcome, Rejection, Stock, StockChange, StockName, codec::Extensible, inventory::decide_listing,
+    order::Decision,
 };
 use bazaar_test_support::{openapi, wait::WAIT_MAX};
 use parking_lot::Mutex;

@@ -12,7 +12,8 @@
 
 use std::{collections::BTreeMap, marker::PhantomData, net::SocketAddr, time::Duration};
 
-use bazaar_shop::{codec::Extensible, 
+use bazaar_shop::{
+    codec::Extensible,
     digest::StocksChecksum,
     inventory::{Stock, StockChange},
     limits::STOCK_NAME_BYTES_MAX,

@@ -21,7 +21,7 @@ use bazaar_runtime::{
     process::open_files,
     security::{agreement::Comparison, tls::Identity},
 };
-use bazaar_shop::{version::ClusterVersion, codec::Extensible, Operation};
+use bazaar_shop::{Operation, codec::Extensible, version::ClusterVersion};
 use futures::{StreamExt, stream::FuturesUnordered};
 use tokio_util::sync::CancellationToken;
 use utoipa_axum::router::OpenApiRouter;

@@ -13,7 +13,7 @@ use bazaar_runtime::{
     link::{Dialer, Link},
     security::tls::{Connector, Identity},
 };
-use bazaar_shop::{codec::Extensible, Operation};
+use bazaar_shop::{Operation, codec::Extensible};
 use futures::future::join_all;
 use serde_json::{Value, json};
 

@@ -3,7 +3,10 @@
 //! The cluster version says which kinds of log entries all members can apply. While an operator replaces the binaries
 //! one by one, the version is unchanged, and the leader rejects operations that need a newer one.
 
-use std::{sync::Arc, time::{Duration, Instant}};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use bazaar_runtime::ticks;
 use bazaar_shop::{Command, version};

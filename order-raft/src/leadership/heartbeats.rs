@@ -187,7 +187,7 @@ impl Heartbeats {
     /// Why this replica must send no heartbeats if it leads; `None` if it should send them. Call it several times a
     /// second.
     pub(crate) fn why_silent(&mut self, seen: &Observation<'_>, now: Instant) -> Option<Silence> {
-let has_advanced = self.progress.advance(seen.progress());
+        let has_advanced = self.progress.advance(seen.progress());
         let patience = seen.patience().filter(|_| seen.awaits_commit);
         if patience.is_none() || has_advanced {
             self.stalled_since = None;
@@ -303,7 +303,12 @@ mod tests {
                 },
                 Some(NoProgress),
             ),
-            ("the same bytes arrive again", 3, |seen, second| voter(seen, 2).partly_received_bytes = second % 3 * 80_000, Some(NoProgress)),
+            (
+                "the same bytes arrive again",
+                3,
+                |seen, second| voter(seen, 2).partly_received_bytes = second % 3 * 80_000,
+                Some(NoProgress),
+            ),
             ("one link of four flaps", 5, |seen, second| lose(seen, &[2][..second % 2]), Some(NoProgress)),
             ("a follower's disk hangs", 3, |seen, _| voter(seen, 2).unsynced_for = UNSYNCED_MAX, None),
             ("one disk of five hangs", 5, |seen, _| voter(seen, 2).unsynced_for = UNSYNCED_MAX, Some(NoProgress)),

@@ -6,11 +6,11 @@ use std::{
     time::Instant,
 };
 
-use bazaar_shop::codec::Extensible;
 use bazaar_runtime::{
     link::Dialer,
     security::tls::{Connector, Identity},
 };
+use bazaar_shop::codec::Extensible;
 use parking_lot::Mutex;
 use tokio_util::task::AbortOnDropHandle;
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bazaar_protocol::internal::{Protocol, ReplyTo};
 use bazaar_runtime::{link::FRAME_BYTES_MAX, storage::disk::Room};
-use bazaar_shop::{codec::Extensible, Timestamp, version::ClusterVersion};
+use bazaar_shop::{Timestamp, codec::Extensible, version::ClusterVersion};
 use bytes::Bytes;
 use openraft::raft::{
     AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,

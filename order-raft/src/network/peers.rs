@@ -6,9 +6,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bazaar_shop::codec::Extensible;
 use bazaar_protocol::config::{ClusterConfig, LeaseConfig, RaftTuning};
 use bazaar_runtime::{CallError, Clock, link::LinkSender};
+use bazaar_shop::codec::Extensible;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 

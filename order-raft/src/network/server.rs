@@ -24,7 +24,7 @@ use bazaar_runtime::{
     storage::disk::Room,
     ticks,
 };
-use bazaar_shop::{codec::Extensible, Timestamp, version};
+use bazaar_shop::{Timestamp, codec::Extensible, version};
 use futures::{StreamExt, stream::FuturesOrdered};
 use openraft::{
     EntryPayload,

@@ -30,7 +30,8 @@ impl ClientVersions {
     /// `invalid_request` if the `cluster` is already beyond that.
     pub(crate) fn admit(&self, binary: ClusterVersion, cluster: ClusterVersion, now: Instant) -> Result<(), ApiError> {
         if binary < cluster {
-            let message = format!("the cluster is at version {cluster}, and this release supports only {binary}; upgrade it");
+            let message =
+                format!("the cluster is at version {cluster}, and this release supports only {binary}; upgrade it");
             return Err(ApiError::invalid(message));
         }
         self.0.lock().insert(binary, now);

@@ -41,7 +41,7 @@ use crate::{
     leadership::{detector::Detector, frontends::Frontends, transfer::Transfers, view::ClusterView},
     membership::{bootstrap, identity::Identity},
     network::{Dialers, PeerServerConfig, Peers, serve_peers},
-    node::{client_versions::ClientVersions, Node, members::MemberChanges, report::Reporter},
+    node::{Node, client_versions::ClientVersions, members::MemberChanges, report::Reporter},
     proposer::{self, task::Submission},
     raft::{
         events::{Events, OnEvent},
@@ -217,7 +217,7 @@ impl Replica {
             transfers: transfers.clone(),
             catalog: catalog.clone(),
             claims: Default::default(),
-client_versions: ClientVersions::new(std::time::Instant::now()),
+            client_versions: ClientVersions::new(std::time::Instant::now()),
             caller: caller.clone(),
         });
         let reporter = Arc::new(Reporter {

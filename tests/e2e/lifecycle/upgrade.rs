@@ -113,7 +113,8 @@ async fn replicas_first() -> Result<()> {
 #[cfg_attr(not(feature = "upgrade"), ignore = "needs scripts/check/upgrade")]
 async fn frontends_first_with_a_rollback_before_the_last_replica() -> Result<()> {
     let early = [Frontend(1), Frontend(2), Catalog, Replica(3), Replica(2)];
-    upgrade(&[&early.map(Upgrade)[..], &early.map(RollBack), &early.map(Upgrade), &[Upgrade(Replica(1))]].concat()).await
+    upgrade(&[&early.map(Upgrade)[..], &early.map(RollBack), &early.map(Upgrade), &[Upgrade(Replica(1))]].concat())
+        .await
 }
 
 #[tokio::test]

@@ -71,7 +71,13 @@ impl Dialer {
         cluster: Option<&str>,
     ) -> Result<Link<P::Up, P::Down>, CallError> {
         self.wait_for_turn().await;
-        let hello = Hello { from: self.from, to: self.to, cluster: cluster.map(str::to_owned), binary_version: bazaar_shop::version::NEWEST, details };
+        let hello = Hello {
+            from: self.from,
+            to: self.to,
+            cluster: cluster.map(str::to_owned),
+            binary_version: bazaar_shop::version::NEWEST,
+            details,
+        };
         let result = self.open(hello).await;
         self.back_off(result.as_ref().err());
         self.opened_at = result.is_ok().then(Instant::now);

@@ -8,13 +8,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bazaar_shop::codec::Extensible;
 use bazaar_protocol::{
     ReplicaId,
     api::ServiceAddress,
     config::ClusterConfig,
     internal::{ClientHello, ToReplica},
 };
+use bazaar_shop::codec::Extensible;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use tokio::{sync::watch, task::JoinSet};

@@ -48,7 +48,7 @@ pub(super) fn diagram(view: &View, verbs: Verbs<'_>) -> Markup {
     let is_reachable = |id: &_| view.replicas.iter().any(|replica| replica.id == *id && replica.is_reachable());
     let picture = Picture {
         frontend: readiness(view.knows_leader),
-        catalog: Node { verbs: verbs("catalog").to_vec(), ..catalog },
+        catalog: Node { verbs: buttons(verbs("catalog"), catalog.look != Look::Down), ..catalog },
         replicas: view.replicas.iter().map(|replica| (replica.id, replica_node(replica, verbs))).collect(),
         route: view.route.filter(is_reachable),
         publisher: view.leader().filter(|_| view.catalog_problem.is_none()).map(|leader| leader.id),
@@ -87,9 +87,14 @@ fn copies(leader: &ReplicaState, replicas: &[ReplicaState]) -> Vec<Message> {
     replicas.iter().filter(follows).map(message).collect()
 }
 
+/// The buttons of a process. One that `responds` although we cannot kill it was started by hand, and gets none.
+fn buttons(verbs: &[Verb], responds: bool) -> Vec<Verb> {
+    if responds && !verbs.contains(&Verb::Kill) { Vec::new() } else { verbs.to_vec() }
+}
+
 /// The node of one replica, with its role, its term and its buttons.
 fn replica_node(replica: &ReplicaState, verbs: Verbs<'_>) -> Node {
-    let mut verbs = verbs(&format!("replica-{}", replica.id)).to_vec();
+    let mut verbs = buttons(verbs(&format!("replica-{}", replica.id)), replica.health.is_ok());
     // Only a running process can be paused, and only a running replica can be isolated or healed.
     if verbs.contains(&Verb::Pause) {
         verbs.push(if replica.is_isolated() { Verb::Heal } else { Verb::Isolate });
@@ -176,5 +181,12 @@ mod tests {
         assert!(banner.contains("class=\"banner healthy\""));
         let spoken = banner.split("role=\"status\"").nth(1).unwrap();
         assert!(!spoken.contains("3 m 12 s") && spoken.contains("leads term 7;"));
+    }
+
+    #[test]
+    fn only_a_process_that_does_not_respond_is_offered_a_restart() {
+        let mut view = fixtures::view();
+        fixtures::stop(&mut view.replicas[0], Absence::Down("refused".into()));
+        assert_eq!(diagram(&view, &|_| &[Verb::Restart]).into_string().matches("data-verbs").count(), 1);
     }
 }

@@ -39,9 +39,10 @@ use bazaar_runtime::{
     process::{open_files, start::Replaced},
     security::tls::Identity,
 };
-use bazaar_shop::{codec::Extensible, 
+use bazaar_shop::{
     Cents, IdempotencyKey, Operation, Order, Outcome, Stock, StockName, Timestamp, Trade,
     basket::Basket,
+    codec::Extensible,
     feed::OtherEvent,
     inventory::{AccountPosition, decide},
     order::{Decision, StoredOutcome},

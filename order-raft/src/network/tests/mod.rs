@@ -15,7 +15,7 @@ use bazaar_runtime::{
     link::{Dialer, Link},
     security::tls::{Connector, Identity},
 };
-use bazaar_shop::{codec::Extensible, Command};
+use bazaar_shop::{Command, codec::Extensible};
 use futures::{StreamExt, stream};
 use openraft::{
     RaftNetworkFactory, Snapshot,

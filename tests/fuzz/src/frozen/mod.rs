@@ -82,7 +82,8 @@ fn every_message_keeps_its_frozen_bytes() {
         let may_grow = EXTENSIBLE.iter().any(|name| old.starts_with(name));
         current.iter().any(|new| new == old || may_grow && new.starts_with(old))
     };
-    let changed: Vec<_> = frozen.lines().filter(|old| !is_kept(old)).filter_map(|old| old.split(" = ").next()).collect();
+    let changed: Vec<_> =
+        frozen.lines().filter(|old| !is_kept(old)).filter_map(|old| old.split(" = ").next()).collect();
     assert!(
         changed.is_empty(),
         "these messages changed, so a released binary would misread them: {changed:#?}\n\

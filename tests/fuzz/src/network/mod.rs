@@ -17,7 +17,7 @@ use bazaar_order_raft::{
 };
 use bazaar_protocol::internal::ReplyTo;
 use bazaar_runtime::link::{Cause, FRAME_BYTES_MAX, Frame, next_frame};
-use bazaar_shop::{codec::Extensible, Timestamp, codec};
+use bazaar_shop::{Timestamp, codec, codec::Extensible};
 use bytes::BytesMut;
 use openraft::{
     EntryPayload,
