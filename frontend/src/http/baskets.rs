@@ -160,7 +160,7 @@ pub(super) async fn change(State(app): State<Arc<App>>, path: IdPath, request: R
 /// Sells units of its buys back at their prices, all lines or none. An error names lines by their index in the basket.
 #[utoipa::path(
     post, path = "/baskets/{id}/returns", operation_id = "return_basket", tag = "baskets",
-    params(KeyHeader, ("id" = u64, Path, minimum = 1, description = "The id of the basket.")),
+    params(ClusterHeader, KeyHeader, ("id" = u64, Path, minimum = 1, description = "The id of the basket.")),
     request_body(content = Option<BasketReturnBody>, example = json!({"lines": [{"index": 0, "quantity": 1}]})),
     responses((
         status = 200, description = "The new orders.", body = Data<BasketReturn>,
@@ -168,7 +168,7 @@ pub(super) async fn change(State(app): State<Arc<App>>, path: IdPath, request: R
     )),
     extensions(("x-errors" = json!([
         SUBMIT_ERRORS, SETTLE_ERRORS, ErrorKind::BasketCancelled, ErrorKind::ReturnLimit, ErrorKind::BasketRejected,
-        ErrorKind::OrderNotFound,
+        ErrorKind::OrderNotFound, ErrorKind::WrongCluster,
     ]))),
 )]
 pub(super) async fn give_back(State(app): State<Arc<App>>, path: IdPath, request: Request) -> Response {
@@ -201,8 +201,9 @@ async fn act<F: Future<Output = Result<BasketAction, ApiFailure>>>(
         if let BasketAction::Change { lines: Some(lines), .. } = &action {
             check_prices(&head.sender, lines.iter().map(|line| line.price))?;
         }
-        if let BasketAction::Confirm { version: Some(_) } = action {
-            let foreign = "the basket's version belongs to another cluster; this one was restored or replaced since";
+        if let BasketAction::Confirm { version: Some(_) } | BasketAction::Return { .. } = action {
+            let foreign =
+                "this state of the basket belongs to another cluster; this one was restored or replaced since";
             versions::check_cluster(&app.gateway, &head.scoped_key(), named?, foreign).await?;
         }
         let mut request = BasketRequest { key: head.scoped_key(), id, action, actor: head.actor(), lines: None };

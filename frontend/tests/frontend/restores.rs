@@ -180,3 +180,12 @@ async fn an_order_number_of_another_cluster_is_returned_only_if_that_repeats_a_r
     let (response, is_sent) = give_back("new", "restored-1").await;
     assert!(is_sent, "{}", response.text);
 }
+
+/// A hold from the backup may have been confirmed with other lines.
+#[tokio::test]
+async fn a_basket_of_another_cluster_is_not_returned() {
+    let bazaar = bazaar().await.restore(0).await;
+    let refused = send(bazaar.post_to("/baskets/1/returns").header("x-cluster-id", "bazaar-1")).await;
+    refused.assert_error(421, "wrong_cluster", "this state of the basket belongs to another cluster");
+    assert!(bazaar.shared.world().operations.is_empty());
+}
