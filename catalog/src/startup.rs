@@ -46,7 +46,7 @@ pub async fn run(
     options: Options,
     shutdown: CancellationToken,
 ) -> Result<()> {
-    bazaar_runtime::telemetry::metrics::begin(&[metrics::METRICS, bazaar_runtime::telemetry::metrics::DATA]);
+    bazaar_runtime::telemetry::begin(&[metrics::METRICS, bazaar_runtime::telemetry::metrics::DATA]);
     let tls = Tls::of_server(&config, Identity::Catalog)?;
     let auth = Auth::load(config.auth.as_ref())?;
     let data = DataDir::open(&options.data, DATA_KIND, DATA_FORMAT)?;

@@ -28,7 +28,7 @@ use crate::{
     lookup::{Lookups, cache_log::CacheLog, catalog_client::CatalogClient, link::LinkTask, routing},
     memory::BodyMemory,
     metrics,
-    order_stream::{self, Streams},
+    order_stream::{self, StreamHub},
 };
 
 /// The default of `frontend.connections_max`. A hostile client can make a connection take about 100 KB. With this many, and
@@ -90,7 +90,7 @@ pub async fn run(
     config: Arc<ClusterConfig>,
     shutdown: CancellationToken,
 ) -> Result<()> {
-    bazaar_runtime::telemetry::metrics::begin(&[metrics::METRICS]);
+    bazaar_runtime::telemetry::begin(&[metrics::METRICS]);
     let tls = Tls::of_server(&config, Identity::Frontend)?;
     let auth = Auth::load(config.auth.as_ref())?;
     let clock = Clock::start();
@@ -109,7 +109,7 @@ pub async fn run(
     let replicas = Replicas::new(&config, tls.connector(), None, Some(public_address));
     let (gateway, mut gateway_task) = Gateway::start(&config, Arc::clone(&replicas), clock);
     let streams =
-        Arc::new(Streams::new(gateway.clone(), options.streams_max, options.keep_alive_every, shutdown.clone()));
+        Arc::new(StreamHub::new(gateway.clone(), options.streams_max, options.keep_alive_every, shutdown.clone()));
     let woken = Arc::clone(&streams);
     let link = LinkTask {
         lookups: Arc::clone(&lookups),

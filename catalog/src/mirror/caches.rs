@@ -17,7 +17,7 @@ pub type CacheId = u64;
 
 /// An invalidation that a frontend has not acknowledged yet.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-struct Unacknowledged {
+struct PendingInvalidation {
     stocks: InvalidatedStocks,
     /// When the leases granted before the invalidation expire. Until then, the cache may return its stocks.
     until: MonotonicTime,
@@ -30,8 +30,8 @@ pub(super) struct RemoteCache {
     pub(super) lease_end: MonotonicTime,
     /// The stocks that the cache may hold: those that were sent to it and not invalidated since.
     pub(super) stocks: BTreeSet<StockName>,
-    /// Unacknowledged invalidations, oldest first, excluding the `expired` ones.
-    unacknowledged: VecDeque<Unacknowledged>,
+    /// PendingInvalidation invalidations, oldest first, excluding the `expired` ones.
+    unacknowledged: VecDeque<PendingInvalidation>,
     /// The number of earlier unacknowledged invalidations whose leases have expired.
     expired: u64,
     /// The stocks whose new values the frontend wants as soon as they are exposed.
@@ -95,7 +95,7 @@ impl Caches {
                 }
             };
             // Later renewals do not extend the wait, so a frontend can delay a change by one lease at most.
-            cache.unacknowledged.push_back(Unacknowledged { stocks: stocks.clone(), until: cache.lease_end });
+            cache.unacknowledged.push_back(PendingInvalidation { stocks: stocks.clone(), until: cache.lease_end });
             invalidations.push((*id, stocks));
         }
         invalidations

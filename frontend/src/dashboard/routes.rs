@@ -33,6 +33,9 @@ pub(crate) fn routes(ui: Arc<Ui>) -> Router {
         .route("/ui/page.css", get(async || asset("text/css; charset=utf-8", include_str!("assets/page.css"))))
         .route("/ui/page.js", get(async || asset(SCRIPT, include_str!("assets/page.js"))))
         .route("/ui/api.js", get(async || asset(SCRIPT, include_str!("assets/api.js"))))
+        .route("/ui/entry.js", get(async || asset(SCRIPT, include_str!("assets/entry.js"))))
+        .route("/ui/playground.js", get(async || asset(SCRIPT, include_str!("assets/playground.js"))))
+        .route("/ui/replay.js", get(async || asset(SCRIPT, include_str!("assets/replay.js"))))
         .route("/ui/dom.js", get(async || asset(SCRIPT, include_str!("assets/dom.js"))))
         .route("/ui/market.js", get(async || asset(SCRIPT, include_str!("assets/market.js"))));
     if ui.control.is_some() {

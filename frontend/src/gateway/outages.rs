@@ -50,7 +50,7 @@ impl Outage {
 pub enum Signal {
     None,
     /// The leader responded to a health check or an order read.
-    Contact,
+    Alive,
     /// The leader responded to trades.
     Response,
 }
@@ -156,10 +156,10 @@ mod tests {
     #[test]
     fn an_outage_lasts_from_the_last_response_to_the_first() {
         let mut outages = Outages::default();
-        outages.observe(at(10), Signal::Contact, Some(3), || None);
+        outages.observe(at(10), Signal::Alive, Some(3), || None);
         outages.observe(at(90), Signal::Response, Some(3), || None);
         assert!(outages.observe(at(110), Signal::None, None, || Some(at(89))));
-        assert!(outages.observe(at(140), Signal::Contact, Some(2), || None));
+        assert!(outages.observe(at(140), Signal::Alive, Some(2), || None));
         assert!(outages.observe(at(150), Signal::Response, Some(2), || None));
         assert!(!outages.observe(at(160), Signal::Response, Some(2), || None));
         let outage = *outages.all().next().unwrap();
@@ -173,7 +173,7 @@ mod tests {
         let mut outages = Outages::default();
         outages.observe(at(10), Signal::Response, Some(3), || None);
         outages.observe(at(500), Signal::None, None, || None);
-        outages.observe(at(510), Signal::Contact, Some(2), || None);
+        outages.observe(at(510), Signal::Alive, Some(2), || None);
         assert_eq!(outages.all().next().unwrap().gap(), None);
         // Trades that arrive later did not wait for the new leader.
         outages.observe(at(600), Signal::None, Some(2), || Some(at(599)));
@@ -186,7 +186,7 @@ mod tests {
         let mut outages = Outages::default();
         outages.observe(at(10), Signal::Response, Some(3), || None);
         outages.observe(at(500), Signal::None, None, || None);
-        outages.observe(at(510), Signal::Contact, Some(2), || None);
+        outages.observe(at(510), Signal::Alive, Some(2), || None);
         outages.observe(at(9_000), Signal::Response, Some(2), || Some(at(8_999)));
         assert_eq!(outages.all().next().unwrap().first_response, None);
     }
@@ -196,7 +196,7 @@ mod tests {
         let mut outages = Outages::default();
         outages.observe(at(10), Signal::Response, Some(3), || None);
         outages.observe(at(500), Signal::None, None, || Some(at(480)));
-        outages.observe(at(510), Signal::Contact, Some(2), || None);
+        outages.observe(at(510), Signal::Alive, Some(2), || None);
         outages.observe(at(520), Signal::Response, Some(2), || None);
         assert_eq!(outages.all().next().unwrap().gap(), Some((at(480), at(520))));
     }
@@ -206,7 +206,7 @@ mod tests {
         let mut outages = Outages::default();
         for number in 0..3 * OUTAGES_MAX as u64 {
             let leader = (number % 2 == 0).then_some(1);
-            outages.observe(at(number), Signal::Contact, leader, || None);
+            outages.observe(at(number), Signal::Alive, leader, || None);
         }
         assert_eq!(outages.all().count(), OUTAGES_MAX);
     }

@@ -399,9 +399,9 @@ impl GatewayTask {
                 Signal::Response
             }
             GatewayEvent::Queries(Input::CallDone { call, result: Ok(_) }) if self.machine.waits_for(*call) => {
-                Signal::Contact
+                Signal::Alive
             }
-            GatewayEvent::Leader(Ok(route)) if Some(route.replica) == self.machine.leader() => Signal::Contact,
+            GatewayEvent::Leader(Ok(route)) if Some(route.replica) == self.machine.leader() => Signal::Alive,
             _ => Signal::None,
         }
     }

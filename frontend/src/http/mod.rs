@@ -88,7 +88,7 @@ use crate::{
     lookup::{Lookups, catalog_client::CatalogClient},
     memory::BodyMemory,
     metrics,
-    order_stream::Streams,
+    order_stream::StreamHub,
 };
 
 /// The assumed size of the list of stocks, until the first fetch.
@@ -105,7 +105,7 @@ pub(crate) struct App {
     pub(crate) lookups: Arc<Lookups>,
     pub(crate) catalog: CatalogClient,
     pub(crate) gateway: Gateway,
-    pub(crate) streams: Arc<Streams>,
+    pub(crate) streams: Arc<StreamHub>,
     pub(crate) auth: Auth,
     pub(crate) timings: Timings,
     /// Limits the memory for batches of trades, and for writes of baskets.

@@ -70,6 +70,7 @@ fn permission(request: &Request, auth: &Auth) -> Option<Permission> {
         (_, "/livez" | "/readyz" | "/openapi.json" | "/docs") => None,
         // The page and its files need no token. A visitor who may not read gets only a form for entering a token.
         (_, "/" | "/ui" | "/ui/page.css" | "/ui/page.js" | "/ui/api.js" | "/ui/dom.js" | "/ui/market.js") => None,
+        (_, "/ui/entry.js" | "/ui/playground.js" | "/ui/replay.js") => None,
         (_, path) if path.starts_with("/docs/") => None,
         (&Method::GET | &Method::HEAD, _) => Some(Permission::Read),
         (_, "/admin/stocks") => Some(Permission::Manage),

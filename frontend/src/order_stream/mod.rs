@@ -1,4 +1,4 @@
-//! Streams new events to clients: either all events of the shop, or only the orders among them.
+//! StreamHub new events to clients: either all events of the shop, or only the orders among them.
 //!
 //! A thousand clients may follow the same events, and must not cause a thousand reads at the leader. So one [`poller`]
 //! reads new events from the leader into a [`ring`] buffer, and every [`subscription`] sends them from there. A
@@ -57,7 +57,7 @@ pub(crate) const STREAMS_MAX: usize = 1_024;
 const PAGE_READS_MAX: usize = 4;
 
 /// What all streams of a frontend share: the buffer of new events, and the limits on streams and on reads.
-pub(crate) struct Streams {
+pub(crate) struct StreamHub {
     gateway: Gateway,
     /// The newest orders, or `None` until the poller knows the last order. Each subscription has a receiver.
     ring: watch::Sender<Option<Ring>>,
@@ -71,7 +71,7 @@ pub(crate) struct Streams {
     sent: Counter,
 }
 
-impl Streams {
+impl StreamHub {
     /// Creates the shared state for at most `streams_max` open streams. An idle stream sends a comment every
     /// `keep_alive_every`, and all streams end at `shutdown`. The caller must also run `run_poller`.
     pub(crate) fn new(
@@ -93,7 +93,7 @@ impl Streams {
         }
     }
 
-    /// Streams the orders after a cursor, or only new orders if there is no cursor. The stream ends when `may_read`
+    /// StreamHub the orders after a cursor, or only new orders if there is no cursor. The stream ends when `may_read`
     /// returns false.
     ///
     /// # Errors

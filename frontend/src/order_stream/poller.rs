@@ -8,16 +8,16 @@ use std::{
 use bazaar_protocol::query::FoundEvents;
 use tokio::time::{sleep, timeout};
 
-use super::{Streams, ring::Ring};
+use super::{StreamHub, ring::Ring};
 
 /// Minimum delay between two reads, unless the first one returned a full page.
 const PAUSE_MIN: Duration = Duration::from_millis(5);
-/// The longest pause between two reads. A trade through this frontend ends the pause early ([`Streams::wake`]). A trade
+/// The longest pause between two reads. A trade through this frontend ends the pause early ([`StreamHub::wake`]). A trade
 /// through another frontend does so only if it invalidates this frontend's cache, and is otherwise found after the
 /// pause.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 
-impl Streams {
+impl StreamHub {
     /// Polls the leader while there are subscriptions. Runs forever.
     pub(crate) async fn run_poller(&self) -> Infallible {
         loop {

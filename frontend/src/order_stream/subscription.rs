@@ -24,7 +24,7 @@ use tokio::{
 };
 
 use super::{
-    Streams,
+    StreamHub,
     ring::{CHUNK_ORDERS_MAX, Chunk, Filter, Ring, RingRead, View, chunk_of, reset, start},
 };
 
@@ -40,7 +40,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 ///
 /// Invariant: the client has been sent all requested orders or events up to the cursor `after`.
 pub(crate) struct Subscription {
-    streams: Arc<Streams>,
+    streams: Arc<StreamHub>,
     ring: watch::Receiver<Option<Ring>>,
     after: u64,
     /// The event `start` or `reset`, until it is sent.
@@ -58,7 +58,7 @@ pub(super) type MayRead = Box<dyn Fn() -> bool + Send + Sync>;
 impl Subscription {
     /// Creates a subscription that starts with the chunk `first`, and wakes the poller. `slot` is its place among the
     /// open streams.
-    pub(super) fn new(streams: Arc<Streams>, first: Chunk, filter: Filter, may_read: MayRead, slot: Share) -> Self {
+    pub(super) fn new(streams: Arc<StreamHub>, first: Chunk, filter: Filter, may_read: MayRead, slot: Share) -> Self {
         let ring = streams.ring.subscribe();
         streams.open.increment(1);
         streams.wakeup.notify_one();

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use super::{catch_up::Absences, log_purge::LogPurger};
 use crate::{
     leadership::{
-        followers::{Contact, Followers},
+        followers::{FollowerChange, Followers},
         frontends::Frontends,
         heartbeats::Observation,
         preference::{GAIN_MIN, Placement, Preference, TimerLag},
@@ -205,10 +205,10 @@ impl LeaderDuties {
         drop(followers);
         for contact in contacts {
             let event = match contact {
-                Contact::Lost(id) => {
+                FollowerChange::Lost(id) => {
                     EventDetails::FollowerLost { replica: id.replica, reason: self.view.why_silent(report, id) }
                 }
-                Contact::Back(id, after) => {
+                FollowerChange::Back(id, after) => {
                     EventDetails::FollowerBack { replica: id.replica, silent_ms: after.as_millis() as u64 }
                 }
             };

@@ -15,7 +15,7 @@ const SILENCE_MIN: Duration = Duration::from_secs(1);
 
 /// A follower stopped or resumed responding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Contact {
+pub enum FollowerChange {
     Lost(RaftId),
     /// The follower resumed responding after a silence of this length.
     Back(RaftId, Duration),
@@ -25,7 +25,7 @@ pub enum Contact {
 #[derive(Debug, Clone, Copy)]
 struct Silence {
     since: Instant,
-    /// Whether [`Contact::Lost`] was reported.
+    /// Whether [`FollowerChange::Lost`] was reported.
     reported: bool,
 }
 
@@ -51,7 +51,7 @@ impl Followers {
 
     /// Records for each follower whether it has responded recently. Returns the followers that have just been silent
     /// for a second, and those that respond again after such a silence.
-    pub fn update_contacts(&mut self, followers: &[(RaftId, bool)], now: Instant) -> Vec<Contact> {
+    pub fn update_contacts(&mut self, followers: &[(RaftId, bool)], now: Instant) -> Vec<FollowerChange> {
         self.silent.retain(|id, _| followers.iter().any(|(known, _)| known == id));
         let mut contacts = Vec::new();
         for &(id, has_replied) in followers {
@@ -60,20 +60,20 @@ impl Followers {
                 if let Some(silence) = self.silent.remove(&id)
                     && silence.reported
                 {
-                    contacts.push(Contact::Back(id, now - silence.since));
+                    contacts.push(FollowerChange::Back(id, now - silence.since));
                 }
                 continue;
             }
             let silence = self.silent.entry(id).or_insert(Silence { since: now, reported: false });
             if !silence.reported && now - silence.since >= SILENCE_MIN {
                 silence.reported = true;
-                contacts.push(Contact::Lost(id));
+                contacts.push(FollowerChange::Lost(id));
             }
         }
         contacts
     }
 
-    /// Whether this follower has been reported as [`Contact::Lost`], and has not responded since.
+    /// Whether this follower has been reported as [`FollowerChange::Lost`], and has not responded since.
     pub fn is_silent(&self, follower: RaftId) -> bool {
         self.silent.get(&follower).is_some_and(|silence| silence.reported)
     }
@@ -108,7 +108,7 @@ impl Followers {
 mod tests {
     use std::time::{Duration, Instant};
 
-    use super::{Contact, Followers};
+    use super::{FollowerChange, Followers};
     use crate::raft::types::RaftId;
 
     const SECOND: RaftId = RaftId { replica: 2, incarnation: 0 };
@@ -142,9 +142,9 @@ mod tests {
         assert_eq!(update(false, 0), (vec![], false));
         assert_eq!(update(true, 900), (vec![], false), "a short silence is not reported");
         assert_eq!(update(false, 1_000), (vec![], false));
-        assert_eq!(update(false, 2_000), (vec![Contact::Lost(SECOND)], true));
+        assert_eq!(update(false, 2_000), (vec![FollowerChange::Lost(SECOND)], true));
         assert_eq!(update(false, 9_000), (vec![], true));
-        assert_eq!(update(true, 9_500), (vec![Contact::Back(SECOND, Duration::from_millis(8_500))], false));
+        assert_eq!(update(true, 9_500), (vec![FollowerChange::Back(SECOND, Duration::from_millis(8_500))], false));
         assert_eq!(update(true, 9_600), (vec![], false));
     }
 }

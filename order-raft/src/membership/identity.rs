@@ -9,9 +9,9 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::raft::{
-    data_dir::{IDENTITY_FILE, LOG_DIRECTORY},
+    data_dir::{IDENTITY_FILE, LOG_DIRECTORY, SYNC_MARK_FILE},
     fault::Fault,
-    log_store::{LogStore, SYNC_MARK_FILE},
+    log_store::LogStore,
     types::RaftId,
 };
 

@@ -21,10 +21,7 @@ use std::{
 use anyhow::{Context, Result};
 use bazaar_runtime::storage::data_dir::{has_marker, write_durably};
 
-use super::{
-    fault::{Fault, FaultKind},
-    log_store::SYNC_MARK_FILE,
-};
+use super::fault::{Fault, FaultKind};
 
 /// The directory kind recorded in the `BAZAAR` marker file. It keeps a replica from opening another server's data.
 pub const DATA_KIND: &str = "order-replica";
@@ -37,6 +34,8 @@ pub(crate) const IDENTITY_FILE: &str = "identity.json";
 pub(crate) const EVENTS_FILE: &str = "events.jsonl";
 /// The directory of the Raft log. It is created after the identity.
 pub(crate) const LOG_DIRECTORY: &str = "raft";
+/// The file that records how far the log was synced.
+pub(crate) const SYNC_MARK_FILE: &str = "synced";
 /// The directory with a state that is ready to replace a corrupt one. It gets this name only when it is complete,
 /// verified and durable.
 pub(crate) const REPLACEMENT_DIRECTORY: &str = "replacement";

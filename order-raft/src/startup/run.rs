@@ -8,12 +8,8 @@ use std::{
 use anyhow::{Context, Result, bail};
 use bazaar_protocol::{ReplicaId, config::ClusterConfig, status::events::EventDetails};
 use bazaar_runtime::{
-    Auth, CommonArgs, HttpLimits, Tls, offload,
-    process::start::restart_now,
-    security::tls::Identity as ProcessIdentity,
-    serve,
-    storage::data_dir::DataDir,
-    telemetry::metrics::{self, DATA},
+    Auth, CommonArgs, HttpLimits, Tls, offload, process::start::restart_now,
+    security::tls::Identity as ProcessIdentity, serve, storage::data_dir::DataDir, telemetry::metrics::DATA,
 };
 use tokio_util::sync::CancellationToken;
 
@@ -56,7 +52,7 @@ pub async fn run(
     mut options: Options,
     shutdown: CancellationToken,
 ) -> Result<()> {
-    metrics::begin(&[METRICS, DATA]);
+    bazaar_runtime::telemetry::begin(&[METRICS, DATA]);
     let data = lock_directory(&options.data)?;
     let path = data.path().to_owned();
     let id = options.id;

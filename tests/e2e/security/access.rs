@@ -51,6 +51,7 @@ const FRONTEND_PUBLIC: &[Rule] = &[
     (&["GET /docs", "GET /docs/", "GET /docs/{file}"], ANYONE, None),
     (&["GET /", "GET /ui", "GET /ui/", "GET /ui/page.css", "GET /ui/page.js"], ANYONE, None),
     (&["GET /ui/api.js", "GET /ui/dom.js", "GET /ui/market.js"], ANYONE, None),
+    (&["GET /ui/entry.js", "GET /ui/playground.js", "GET /ui/replay.js"], ANYONE, None),
     (&["GET /ui/events", "GET /ui/log/{replica}/{index}", "GET /leader"], ANYONE, Some(Read)),
     (&["GET /stocks", "GET /stocks/{name}", "GET /stocks?stock_name=S1", "GET /lookup?stock=S1"], ANYONE, Some(Read)),
     (&["GET /orders", "GET /orders/{number}", "GET /orders/by-key/{key}", "GET /orders/stream"], ANYONE, Some(Read)),

@@ -28,7 +28,7 @@ pub(crate) fn note(subject: Shared, content: &[u8]) {
 
 /// Records the settings that affect access. Timing may differ between hosts. Addresses are excluded too, because a new
 /// replica is in the configuration of some processes before the others restart.
-pub(crate) fn note_settings(config: &ClusterConfig) {
+pub(crate) fn fingerprint_settings(config: &ClusterConfig) {
     let access = config.auth.as_ref().map(|auth| auth.anonymous_reads);
     note(Shared::Settings, &bazaar_shop::codec::encode(&access));
 }

@@ -6,8 +6,6 @@ use std::sync::OnceLock;
 use metrics::{Counter, Gauge, Histogram, Key, KeyName, Label, Level, Metadata, Unit, with_recorder};
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 
-use crate::telemetry::process;
-
 static METADATA: Metadata<'static> = Metadata::new(module_path!(), Level::INFO, Some(module_path!()));
 
 /// A Prometheus metric type.
@@ -164,7 +162,6 @@ impl Metric {
 pub fn metrics_handle() -> &'static PrometheusHandle {
     static HANDLE: OnceLock<PrometheusHandle> = OnceLock::new();
     HANDLE.get_or_init(|| {
-        process::record_start();
         let seconds =
             [0.0001, 0.000_25, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0];
         let counts = [1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 512.0, 1_024.0, 4_096.0, 8_192.0];
@@ -177,9 +174,8 @@ pub fn metrics_handle() -> &'static PrometheusHandle {
     })
 }
 
-/// Registers the metrics in `tables`, and those common to all processes. Call it at startup, because values recorded
-/// earlier can be lost.
-pub fn begin(tables: &[&[&'static Metric]]) {
+/// Registers the metrics in `tables`, and those common to all processes.
+pub(super) fn register(tables: &[&[&'static Metric]]) {
     // This call installs the global recorder, with which the metrics are then registered.
     metrics_handle();
     for metric in tables.iter().copied().chain([SERVICE]).flatten() {
@@ -189,7 +185,6 @@ pub fn begin(tables: &[&[&'static Metric]]) {
         }
     }
     BUILD_INFO.gauge_of(&[env!("CARGO_PKG_VERSION")]).set(1.0);
-    super::warnings::begin();
 }
 
 /// Declares a static [`Metric`] for each row, and a table of all rows.

@@ -24,3 +24,10 @@ pub mod request_context;
 pub mod request_log;
 pub mod traces;
 pub mod warnings;
+
+/// Starts the metrics of a server, with its own in `tables`. Call it at startup: values recorded earlier can be lost.
+pub fn begin(tables: &[&[&'static metrics::Metric]]) {
+    process::record_start();
+    metrics::register(tables);
+    warnings::begin();
+}

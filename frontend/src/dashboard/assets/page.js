@@ -1,8 +1,19 @@
 // The entry point: signs in, switches between the views, and updates the Cluster view from server-sent events.
 
-import { call, identify, may, newKey, request, sender, serverTimeMs } from "./api.js";
-import { byId, html, show } from "./dom.js";
+import { identify, may, request, sender, serverTimeMs } from "./api.js";
+import { byId, show } from "./dom.js";
+import { closeEntry, moveSelection, refreshEntry, showEntry } from "./entry.js";
 import { resetMarket, startMarket } from "./market.js";
+import { control, selectProcess, showControls, showExperiments, toggleTrading } from "./playground.js";
+import {
+  endReplay,
+  handleReplayKey,
+  scrollToNewestStep,
+  selectStep,
+  showReplay,
+  stepByHand,
+  togglePlay,
+} from "./replay.js";
 
 // Returns whether to try without a token, because reading may need none.
 function handleRefusal(message) {
@@ -48,8 +59,6 @@ function showView() {
 // --- Events. `EventSource` cannot send a token, so this reads them from the body of a normal request. ---
 
 const STALE_AFTER_MS = 4000;
-const RESULT_SHOWN_MS = 2000;
-const ERROR_SHOWN_MS = 10_000;
 const RECONNECT_AFTER_MS = 1000;
 
 let connection = new AbortController();
@@ -65,13 +74,12 @@ function showPart(name, markup) {
   // During an upgrade, an older frontend can send parts that this page does not have.
   else if (byId(`part-${name}`)) show(byId(`part-${name}`), { markup });
   // The banner has a clock, so it comes every second.
-  if (name === "state") refreshEntry();
+  if (name === "state" && !isHeld()) refreshEntry();
   if (name === "cluster") showControls();
   if (name === "failovers") {
     showReplay();
     showExperiments();
-    // A very long story scrolls. Its newest step stays in view, unless the user is reading another one.
-    if (!replay && !document.querySelector(".failover[open]")) scrollToStep(byId("outage") ?? stepsOf().at(-1));
+    scrollToNewestStep();
   }
 }
 
@@ -115,8 +123,7 @@ async function follow() {
       showPermissions();
       const response = await request("/ui/events", { signal });
       // The cluster may have been reset meanwhile, so even a committed entry can be gone.
-      selected = undefined;
-      byId("entry").replaceChildren();
+      closeEntry();
       if (response.ok) await readEvents(response.body);
       else problem = (await response.json()).error.message;
     } catch {
@@ -135,284 +142,6 @@ function showConnection() {
   const time = new Date(serverTimeMs() - ageMs).toISOString().slice(11, 19);
   const text = isStale ? `Disconnected: ${problem}. The state of the cluster is from ${time} UTC.` : "";
   if (banner.textContent !== text) banner.textContent = text;
-}
-
-// --- Log entries are shown below the log instead of on their own page. ---
-
-// The address of the selected entry, and the term in which it was first seen.
-let selected;
-
-async function showEntry(wanted) {
-  selected = wanted;
-  wanted.isLoading = true;
-  const text = await request(wanted.href)
-    .then((response) => response.text())
-    .catch(() => "");
-  wanted.isLoading = false;
-  if (selected !== wanted) return;
-  const page = new DOMParser().parseFromString(text, "text/html");
-  const article = page.querySelector("article");
-  const term = article?.dataset.term;
-  wanted.term ??= term;
-  wanted.isCommitted = article?.hasAttribute("data-committed");
-  if (term && term !== wanted.term)
-    article.append(`This overwrote the entry of term ${wanted.term} that you selected.`);
-  show(byId("entry"), { markup: article?.outerHTML ?? "Cannot load this entry." });
-}
-
-// Only a committed entry never changes.
-function refreshEntry() {
-  if (selected && !selected.isCommitted && !selected.isLoading && !isHeld()) showEntry(selected);
-}
-
-function moveSelection(event) {
-  const next = { ArrowLeft: "previousElementSibling", ArrowRight: "nextElementSibling" }[event.key];
-  const cell = next && event.target.closest("a.cell");
-  if (!cell) return;
-  event.preventDefault();
-  // Skip the gap, and the columns that a narrow screen hides.
-  let column = cell.parentElement[next];
-  while (column && !column.querySelector("a")?.checkVisibility()) column = column[next];
-  column?.querySelector("a").focus();
-}
-
-// --- The replay. Each step of a failover comes with its picture and its logs, which replace the live ones. ---
-
-const STEP_MS = 3000;
-
-// The key of the failover that is replayed, and the number of the step that is shown, from 0. Undefined while live.
-let replay;
-let player;
-
-// Without a key, these are the steps of the newest story.
-function stepsOf(key) {
-  const story = document.querySelector(key ? `.failover[data-key="${key}"]` : ".failover");
-  return story ? [...story.querySelectorAll(".step")] : [];
-}
-
-// This runs after each update of the list too, which removes what is set here.
-function showReplay() {
-  const steps = stepsOf(replay?.key);
-  const step = steps[replay?.number];
-  if (!step) replay = undefined;
-  if (!step) player = clearInterval(player);
-  for (const other of document.querySelectorAll(".step")) other.ariaCurrent = other === step ? "step" : null;
-  // The Tab key stops once in each list, and the arrow keys move within it.
-  for (const list of document.querySelectorAll(".steps")) {
-    const stop = list.querySelector("[aria-current]") ?? list.querySelector(".step");
-    for (const other of list.querySelectorAll(".step")) other.tabIndex = other === stop ? 0 : -1;
-  }
-  byId("replay-controls").hidden = stepsOf().length === 0;
-  byId("replay-play").textContent = player ? "Pause" : step ? "Play" : "Replay";
-  byId("cluster-view").classList.toggle("replaying", Boolean(step));
-  byId("replay").hidden = !step;
-  const frame = step?.nextElementSibling;
-  show(
-    byId("replay-caption"),
-    html`${step && html`<strong>${step.lastElementChild.textContent}.</strong> ${frame.dataset.explanation}`}`,
-  );
-  if (!step) return;
-  // A newer failover may have collapsed this one.
-  step.closest("details")?.setAttribute("open", "");
-  const [badge, picture] = byId("replay").children;
-  badge.textContent = `Replay: step ${replay.number + 1} of ${steps.length}`;
-  show(picture, { markup: frame.firstElementChild.innerHTML });
-  show(byId("replay-log").lastElementChild, { markup: frame.lastElementChild.innerHTML });
-}
-
-// Scrolls only the list, so that the picture stays where it is.
-function scrollToStep(step) {
-  if (!step) return;
-  const list = byId("part-failovers");
-  const [outer, inner] = [list.getBoundingClientRect(), step.getBoundingClientRect()];
-  list.scrollTop += Math.max(0, inner.bottom - outer.bottom) + Math.min(0, inner.top - outer.top);
-}
-
-function goToStep(key, number) {
-  const steps = stepsOf(key);
-  if (steps.length === 0) return;
-  replay = { key: steps[0].closest(".failover").dataset.key, number: Math.max(0, Math.min(number, steps.length - 1)) };
-  showReplay();
-  const step = steps[replay.number];
-  scrollToStep(step);
-  if (document.activeElement.matches(".step")) step.focus({ preventScroll: true });
-}
-
-const advance = (steps) => goToStep(replay?.key, (replay?.number ?? -1) + steps);
-
-function stepByHand(steps) {
-  player = clearInterval(player);
-  advance(steps);
-}
-
-function selectStep(step) {
-  const { key } = step.closest(".failover").dataset;
-  player = clearInterval(player);
-  goToStep(key, stepsOf(key).indexOf(step));
-}
-
-function togglePlay() {
-  if (player) return stepByHand(0);
-  const isAtEnd = () => !replay || replay.number === stepsOf(replay.key).length - 1;
-  player = setInterval(() => (isAtEnd() ? endReplay() : advance(1)), STEP_MS);
-  goToStep(replay?.key, isAtEnd() ? 0 : replay.number);
-}
-
-function endReplay() {
-  if (document.activeElement.closest("#replay-controls")) byId("replay-play").focus();
-  replay = undefined;
-  showReplay();
-}
-
-function handleReplayKey(event) {
-  if (event.key === "Escape") endReplay();
-  const steps = { ArrowLeft: -1, ArrowUp: -1, ArrowRight: 1, ArrowDown: 1 }[event.key];
-  if (!steps || event.altKey || !event.target.closest("#failovers button")) return;
-  event.preventDefault();
-  if (event.target.matches(".step:not([aria-current])")) selectStep(event.target);
-  stepByHand(steps);
-}
-
-// --- The playground. ---
-
-// Ticks off the experiments that the stories show. A tick stays when its story drops off the list.
-function showExperiments() {
-  const pending = [...document.querySelectorAll("[data-experiment]:not(.done)")];
-  const done = pending.filter((item) => document.querySelector(`[data-completes~="${item.dataset.experiment}"]`));
-  for (const item of done) item.classList.add("done");
-  if (done.length > 0 && done.length === pending.length) byId("experiments").open = false;
-}
-
-// A leader that is cut off is replaced after 350 ms. At this pace, a trade reaches it before that.
-const TRADE_EVERY_MS = 200;
-const OPEN_TRADES_MAX = 3;
-
-let trader;
-
-// Alternately buys and sells one unit, so that the stock keeps its quantity.
-async function toggleTrading() {
-  const [control, result] = [byId("slow-trades"), byId("slow-trades-result")];
-  clearInterval(trader);
-  result.textContent = "";
-  if (!control.checked) return;
-  const { data, error } = await call("/stocks?limit=1000");
-  const stock = data?.find(
-    ({ open, sellers, quantity, max_per_account }) => open && sellers === "anyone" && quantity > 0 && !max_per_account,
-  );
-  clearInterval(trader);
-  if (!stock) {
-    control.checked = false;
-    result.textContent = error ? "cannot read the stocks" : "no stock can be both bought and sold";
-  }
-  if (!control.checked) return;
-  let sent = 0;
-  let open = 0;
-  trader = setInterval(async () => {
-    if (document.hidden || open === OPEN_TRADES_MAX) return;
-    open += 1;
-    const body = { name: stock.name, type: sent++ % 2 === 0 ? "buy" : "sell", quantity: 1 };
-    const { data, error } = await tradeUntilDecided(body, () => control.checked);
-    open -= 1;
-    if (control.checked) result.textContent = data ? `order ${data.number}: ${body.type} 1 ${body.name}` : error.kind;
-  }, TRADE_EVERY_MS);
-}
-
-// Retries a trade with the same key until it has a result, or until `isWanted` returns false.
-async function tradeUntilDecided(body, isWanted) {
-  const headers = { "Idempotency-Key": newKey() };
-  for (;;) {
-    const response = await call("/orders", { body, headers });
-    if (response.data || response.error.code < 500 || !isWanted()) return response;
-    byId("slow-trades-result").textContent = "no response; retrying";
-    await new Promise((done) => setTimeout(done, RECONNECT_AFTER_MS));
-  }
-}
-
-// A restart may take a minute.
-const CONTROL_TIMEOUT_MS = 90_000;
-
-// The process that the user has selected, or has last pressed a button for.
-let chosenProcess;
-// The names of the processes that were down, paused or isolated at the last update.
-let knownFaults = "";
-// Set while the result of a button is shown.
-let resultTimer;
-// The frontend runs one command at a time.
-let isBusy = false;
-
-const verbsOf = (node) => node.dataset.verbs.split(" ");
-const nameOf = (node) => node.querySelector(".name").textContent;
-
-// The command that ends the fault of a process; undefined if it has none.
-function cureOf(node) {
-  const verbs = verbsOf(node);
-  return verbs.includes("kill") ? ["resume", "heal"].find((verb) => verbs.includes(verb)) : "restart";
-}
-
-// The step that makes sense now: end a fault, or else cause the first one.
-function suggestion(faulty, leader) {
-  if (faulty)
-    return `Press ${cureOf(faulty).replace(/^./, (it) => it.toUpperCase())} on ${nameOf(faulty)} to bring it back.`;
-  return leader ? "Kill the leader to see an election, or select another process in the diagram." : "";
-}
-
-// This runs after each update of the diagram too, which removes what is set here.
-function showControls() {
-  const nodes = [...document.querySelectorAll(".playground.may-trade #part-cluster [data-verbs]")];
-  const isChosen = (node) => node.dataset.node === chosenProcess;
-  const faulty = nodes.filter(cureOf);
-  // When faults come or go, the selection moves to a process that needs help, or else back to the leader.
-  const faults = faulty.map(nameOf).join();
-  if (faults !== knownFaults && !faulty.some(isChosen)) chosenProcess = undefined;
-  knownFaults = faults;
-  const leader = nodes.find((node) => node.matches(".leader"));
-  const current = nodes.find(isChosen) ?? faulty[0] ?? leader ?? nodes[0];
-  if (!current) return;
-  for (const node of nodes) node.ariaPressed = String(node === current);
-  if (!isBusy && !resultTimer)
-    show(byId("playground-result"), html`${suggestion(faulty.find(isChosen) ?? faulty[0], leader)}`);
-  const primary = current === leader && !faults ? "kill" : cureOf(current);
-  const button = (verb) =>
-    html`<button class="${verb === primary && "primary"}" data-key="${verb}" data-verb="${verb}">${verb}</button>`;
-  byId("controls").dataset.process = current.dataset.node;
-  show(byId("controls"), html`<span>${nameOf(current)}</span>${verbsOf(current).map(button)}`);
-  for (const other of document.querySelectorAll("[data-verb]")) other.ariaDisabled = isBusy ? "true" : null;
-}
-
-function selectProcess(event) {
-  const node = event.target.closest("[data-verbs]");
-  if (!node || (event.type === "keydown" && !["Enter", " "].includes(event.key))) return;
-  event.preventDefault();
-  chosenProcess = node.dataset.node;
-  showControls();
-}
-
-// `name` is undefined for a command that acts on the whole cluster.
-async function control(verb, name) {
-  if (isBusy) return;
-  isBusy = true;
-  chosenProcess = name ?? chosenProcess;
-  endReplay();
-  showControls();
-  const output = byId("playground-result");
-  clearTimeout(resultTimer);
-  output.textContent = `Running: bazaar cluster ${verb} …`;
-  output.classList.remove("bad");
-  const headers = { "X-Playground-Token": sessionStorage.getItem("playground-token") };
-  const { data, error } = await call("/ui/control", { body: { verb, name }, headers, timeoutMs: CONTROL_TIMEOUT_MS });
-  isBusy = false;
-  showControls();
-  output.classList.toggle("bad", Boolean(error));
-  // The page shows the steps of an election or a catch-up itself.
-  const lines = data?.output.split("\n").filter((line) => !/^( |\d+ ms )/.test(line));
-  output.textContent = error ? error.message : lines.join("; ");
-  // The next command may come from a terminal, and would make this result stale.
-  const shownMs = error ? ERROR_SHOWN_MS : RESULT_SHOWN_MS;
-  resultTimer = setTimeout(() => {
-    resultTimer = undefined;
-    output.classList.remove("bad");
-    showControls();
-  }, shownMs);
 }
 
 function handleClick(event) {

@@ -28,14 +28,14 @@ use crate::dashboard::{
 };
 
 /// A failover or a catch-up, ready to be listed.
-struct Story {
-    /// The time in the headline. It also identifies the story while more steps arrive.
+struct Timeline {
+    /// The time in the headline. It also identifies the timeline while more steps arrive.
     at: UnixMs,
     /// The time of the last step, by which the list is sorted.
     ended: UnixMs,
     title: String,
     figures: Markup,
-    /// The experiments of "Things to try" that this story completes.
+    /// The experiments of "Things to try" that this timeline completes.
     experiments: Vec<&'static str>,
     frames: Vec<Markup>,
 }
@@ -50,22 +50,23 @@ pub(super) fn list(view: &View) -> Markup {
     });
     let replicas: Vec<ReplicaId> = view.replicas.iter().map(|replica| replica.id).collect();
     let history = history(&view.replicas);
-    let mut stories: Vec<Story> = view.failovers.iter().map(|it| failover_story(it, &replicas, &history)).collect();
-    stories.extend(view.catch_ups.iter().filter_map(|it| catch_up_story(it, &replicas, &history)));
-    stories.sort_by(|one, other| other.ended.total_cmp(&one.ended));
-    let mut stories = stories.iter();
-    let key = |story: &Story| format!("{} {}", story.at, story.title);
-    let title = |story: &Story| html! { (story.title) " " time { (&clock(story.at)[..8]) } };
-    let body = |story: &Story| {
+    let mut timelines: Vec<Timeline> =
+        view.failovers.iter().map(|it| failover_timeline(it, &replicas, &history)).collect();
+    timelines.extend(view.catch_ups.iter().filter_map(|it| catch_up_timeline(it, &replicas, &history)));
+    timelines.sort_by(|one, other| other.ended.total_cmp(&one.ended));
+    let mut timelines = timelines.iter();
+    let key = |timeline: &Timeline| format!("{} {}", timeline.at, timeline.title);
+    let title = |timeline: &Timeline| html! { (timeline.title) " " time { (&clock(timeline.at)[..8]) } };
+    let body = |timeline: &Timeline| {
         html! {
-            dl.figures data-completes=(story.experiments.join(" ")) { (story.figures) }
-            ol.steps aria-label="Steps, with their times since the first one that was recorded" { @for frame in &story.frames { (frame) } }
+            dl.figures data-completes=(timeline.experiments.join(" ")) { (timeline.figures) }
+            ol.steps aria-label="Steps, with their times since the first one that was recorded" { @for frame in &timeline.frames { (frame) } }
         }
     };
     html! {
         @if let Some(outage) = outage(view) {
             (outage)
-        } @else if let Some(newest) = stories.next() {
+        } @else if let Some(newest) = timelines.next() {
             div.failover data-key=(key(newest)) { p.title { (title(newest)) } (body(newest)) }
         } @else if caveat.is_none() {
             p.headline { "No failover yet" }
@@ -73,7 +74,7 @@ pub(super) fn list(view: &View) -> Markup {
         }
         @if let Some(step) = view.condition.next_steps.first() { p #next-step { "Next step: " (step.sentence(public_name)) "." } }
         @if let Some(caveat) = caveat { (caveat) }
-        @for story in stories { details.failover data-key=(key(story)) { summary { (title(story)) } (body(story)) } }
+        @for timeline in timelines { details.failover data-key=(key(timeline)) { summary { (title(timeline)) } (body(timeline)) } }
     }
 }
 
@@ -99,7 +100,7 @@ fn outage(view: &View) -> Option<Markup> {
     })
 }
 
-fn failover_story(observed: &ObservedFailover, replicas: &[ReplicaId], history: &History<'_>) -> Story {
+fn failover_timeline(observed: &ObservedFailover, replicas: &[ReplicaId], history: &History<'_>) -> Timeline {
     let ObservedFailover { failover, outage } = observed;
     let Failover { old_leader, old_term, leader, term, elected, steps, .. } = failover;
     let mut picture = before(failover, outage.as_ref(), replicas);
@@ -123,7 +124,7 @@ fn failover_story(observed: &ObservedFailover, replicas: &[ReplicaId], history: 
         @if let Some((begin, end)) = outage.and_then(|outage| outage.gap) { (figure("Trades waited", &duration(end - begin))) }
         @if let Some(result) = caught_up(steps) { (catch_up_figure(result)) }
     };
-    Story {
+    Timeline {
         at: *elected,
         ended: steps.last().map_or(*elected, |step| step.at),
         title: format!("Replica {leader} took over in term {term}"),
@@ -133,7 +134,7 @@ fn failover_story(observed: &ObservedFailover, replicas: &[ReplicaId], history: 
     }
 }
 
-fn catch_up_story(catch_up: &CatchUp, replicas: &[ReplicaId], history: &History<'_>) -> Option<Story> {
+fn catch_up_timeline(catch_up: &CatchUp, replicas: &[ReplicaId], history: &History<'_>) -> Option<Timeline> {
     let CatchUp { replica, term, steps, .. } = catch_up;
     let result = caught_up(steps)?;
     let mut picture = blank(replicas.iter().copied().chain([*replica, result.leader]));
@@ -150,7 +151,7 @@ fn catch_up_story(catch_up: &CatchUp, replicas: &[ReplicaId], history: &History<
     }
     let what =
         if steps.iter().any(|step| step.action == Action::QuorumBack) { "restored the quorum" } else { "caught up" };
-    Some(Story {
+    Some(Timeline {
         at: steps.first()?.at,
         ended: steps.last()?.at,
         title: format!("Replica {replica} {what} in term {term}"),
@@ -195,7 +196,7 @@ fn duration(millis: f64) -> String {
     if millis < 1_000.0 { ms(millis) } else { format!("{:.1} s", millis / 1_000.0) }
 }
 
-/// Renders a recorded step of a story that `began` at that time.
+/// Renders a recorded step of a timeline that `began` at that time.
 fn step_frame(step: &Step, began: UnixMs, picture: &Picture, logs: &Table<'_>) -> Markup {
     let class = match step.action {
         Action::Isolated | Action::Noticed { .. } | Action::QuorumLost => "fault",
@@ -289,7 +290,7 @@ fn advance(picture: &mut Picture, step: &Step, failover: &Failover) {
     }
 }
 
-/// Draws one step in isolation. At the end of its story, `last_leader` leads `last_term`.
+/// Draws one step in isolation. At the end of its timeline, `last_leader` leads `last_term`.
 fn draw(picture: &mut Picture, step: &Step, last_leader: ReplicaId, last_term: u64) {
     let replica = step.replica;
     picture.messages.clear();
@@ -495,7 +496,7 @@ mod tests {
     }
 
     #[test]
-    fn the_return_of_a_follower_is_a_story_if_it_missed_entries_or_restored_the_quorum() {
+    fn the_return_of_a_follower_is_a_timeline_if_it_missed_entries_or_restored_the_quorum() {
         let shown = |entries, of_leader: &[RaftEvent]| {
             let mut view = fixtures::view();
             let result = CaughtUp { leader: 3, by_snapshot: false, entries, index: 40, took_ms: 5 };

@@ -34,7 +34,6 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, oneshot};
 
-pub(crate) use self::sync_mark::SYNC_MARK_FILE;
 use self::{
     database::{COMMITTED, Database, HAS_SYNC_MARK, LogBatch, OWNER, PURGED, VOTE, corrupt},
     file_watch::FileWatch,
@@ -43,6 +42,7 @@ use self::{
     sync_mark::{SyncMark, SyncMarkFile},
 };
 use crate::raft::{
+    data_dir::SYNC_MARK_FILE,
     events::OnEvent,
     fault::Fault,
     formats::HasFormat,

@@ -28,10 +28,8 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::{database::corrupt, file_watch::FileWatch, flusher::Fatal};
-use crate::raft::{fault::Fault, formats, types::LogId};
+use crate::raft::{data_dir::SYNC_MARK_FILE, fault::Fault, formats, types::LogId};
 
-/// The name of the file in the data directory.
-pub(crate) const SYNC_MARK_FILE: &str = "synced";
 /// The file is overwritten in place. It is smaller than a sector, so that a power failure cannot tear it.
 const FILE_BYTES: usize = 64;
 const CHECKSUM_BYTES: usize = 4;

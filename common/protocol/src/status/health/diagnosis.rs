@@ -127,7 +127,7 @@ impl<'a> Replicas<'a> {
 
     /// Whether a quorum of voters is working, according to `observer`. A voter counts unless `observer` reports
     /// a problem with it. The replica `exempt`, if given, counts even then.
-    fn has_quorum_for(&self, observer: &Health, exempt: Option<ReplicaId>) -> bool {
+    fn has_quorum_according_to(&self, observer: &Health, exempt: Option<ReplicaId>) -> bool {
         let counts = |id| exempt == Some(id) || reported(observer, id).is_none();
         self.voters.iter().filter(|voter| counts(voter.id)).count() >= self.overview.quorum()
     }
@@ -151,11 +151,11 @@ impl<'a> Replicas<'a> {
             _ if reachable < self.overview.quorum() => {
                 Verdict::NoQuorum { reachable, members: self.overview.voters().len(), quorum: self.overview.quorum() }
             }
-            Some(leader) if self.has_quorum_for(leader, Some(leader.id)) => Verdict::LeaderNotReady { leader },
+            Some(leader) if self.has_quorum_according_to(leader, Some(leader.id)) => Verdict::LeaderNotReady { leader },
             Some(leader) => Verdict::Stalled { leader },
             None => {
                 // If some voter sees a quorum without problems, that voter will be elected or will elect another.
-                let can_elect = self.voters.iter().any(|candidate| self.has_quorum_for(candidate, None));
+                let can_elect = self.voters.iter().any(|candidate| self.has_quorum_according_to(candidate, None));
                 if can_elect {
                     findings.push(Finding::Election);
                 }

@@ -152,7 +152,7 @@ impl Tls {
     /// Loads the files of a server, like [`Self::load`]. Also records the configured host names, so that listeners
     /// without TLS accept requests for those names.
     pub fn of_server(config: &ClusterConfig, process: Identity) -> Result<Self> {
-        agreement::note_settings(config);
+        agreement::fingerprint_settings(config);
         let addresses = match process {
             Identity::Replica(id) => {
                 config.replica(id).map_or(vec![], |own| vec![&own.service, &own.peers, &own.admin])

@@ -1,0 +1,148 @@
+// The playground: the buttons that trade on a local cluster, and that kill, pause or isolate its processes.
+
+import { call, newKey } from "./api.js";
+import { byId, html, show } from "./dom.js";
+import { endReplay } from "./replay.js";
+
+// Ticks off the experiments that the timelines show. A tick stays when its timeline drops off the list.
+export function showExperiments() {
+  const pending = [...document.querySelectorAll("[data-experiment]:not(.done)")];
+  const done = pending.filter((item) => document.querySelector(`[data-completes~="${item.dataset.experiment}"]`));
+  for (const item of done) item.classList.add("done");
+  if (done.length > 0 && done.length === pending.length) byId("experiments").open = false;
+}
+
+// A leader that is cut off is replaced after 350 ms. At this pace, a trade reaches it before that.
+const TRADE_EVERY_MS = 200;
+const RETRY_AFTER_MS = 1000;
+const OPEN_TRADES_MAX = 3;
+
+let trader;
+
+// Alternately buys and sells one unit, so that the stock keeps its quantity.
+export async function toggleTrading() {
+  const [control, result] = [byId("slow-trades"), byId("slow-trades-result")];
+  clearInterval(trader);
+  result.textContent = "";
+  if (!control.checked) return;
+  const { data, error } = await call("/stocks?limit=1000");
+  const stock = data?.find(
+    ({ open, sellers, quantity, max_per_account }) => open && sellers === "anyone" && quantity > 0 && !max_per_account,
+  );
+  clearInterval(trader);
+  if (!stock) {
+    control.checked = false;
+    result.textContent = error ? "cannot read the stocks" : "no stock can be both bought and sold";
+  }
+  if (!control.checked) return;
+  let sent = 0;
+  let open = 0;
+  trader = setInterval(async () => {
+    if (document.hidden || open === OPEN_TRADES_MAX) return;
+    open += 1;
+    const body = { name: stock.name, type: sent++ % 2 === 0 ? "buy" : "sell", quantity: 1 };
+    const { data, error } = await tradeUntilDecided(body, () => control.checked);
+    open -= 1;
+    if (control.checked) result.textContent = data ? `order ${data.number}: ${body.type} 1 ${body.name}` : error.kind;
+  }, TRADE_EVERY_MS);
+}
+
+// Retries a trade with the same key until it has a result, or until `isWanted` returns false.
+async function tradeUntilDecided(body, isWanted) {
+  const headers = { "Idempotency-Key": newKey() };
+  for (;;) {
+    const response = await call("/orders", { body, headers });
+    if (response.data || response.error.code < 500 || !isWanted()) return response;
+    byId("slow-trades-result").textContent = "no response; retrying";
+    await new Promise((done) => setTimeout(done, RETRY_AFTER_MS));
+  }
+}
+
+// A restart may take a minute.
+const CONTROL_TIMEOUT_MS = 90_000;
+const RESULT_SHOWN_MS = 2000;
+const ERROR_SHOWN_MS = 10_000;
+
+// The process that the user has selected, or has last pressed a button for.
+let chosenProcess;
+// The names of the processes that were down, paused or isolated at the last update.
+let knownFaults = "";
+// Set while the result of a button is shown.
+let resultTimer;
+// The frontend runs one command at a time.
+let isBusy = false;
+
+const verbsOf = (node) => node.dataset.verbs.split(" ");
+const nameOf = (node) => node.querySelector(".name").textContent;
+
+// The command that ends the fault of a process; undefined if it has none.
+function cureOf(node) {
+  const verbs = verbsOf(node);
+  return verbs.includes("kill") ? ["resume", "heal"].find((verb) => verbs.includes(verb)) : "restart";
+}
+
+// The step that makes sense now: end a fault, or else cause the first one.
+function suggestion(faulty, leader) {
+  if (faulty)
+    return `Press ${cureOf(faulty).replace(/^./, (it) => it.toUpperCase())} on ${nameOf(faulty)} to bring it back.`;
+  return leader ? "Kill the leader to see an election, or select another process in the diagram." : "";
+}
+
+// This runs after each update of the diagram too, which removes what is set here.
+export function showControls() {
+  const nodes = [...document.querySelectorAll(".playground.may-trade #part-cluster [data-verbs]")];
+  const isChosen = (node) => node.dataset.node === chosenProcess;
+  const faulty = nodes.filter(cureOf);
+  // When faults come or go, the selection moves to a process that needs help, or else back to the leader.
+  const faults = faulty.map(nameOf).join();
+  if (faults !== knownFaults && !faulty.some(isChosen)) chosenProcess = undefined;
+  knownFaults = faults;
+  const leader = nodes.find((node) => node.matches(".leader"));
+  const current = nodes.find(isChosen) ?? faulty[0] ?? leader ?? nodes[0];
+  if (!current) return;
+  for (const node of nodes) node.ariaPressed = String(node === current);
+  if (!isBusy && !resultTimer)
+    show(byId("playground-result"), html`${suggestion(faulty.find(isChosen) ?? faulty[0], leader)}`);
+  const primary = current === leader && !faults ? "kill" : cureOf(current);
+  const button = (verb) =>
+    html`<button class="${verb === primary && "primary"}" data-key="${verb}" data-verb="${verb}">${verb}</button>`;
+  byId("controls").dataset.process = current.dataset.node;
+  show(byId("controls"), html`<span>${nameOf(current)}</span>${verbsOf(current).map(button)}`);
+  for (const other of document.querySelectorAll("[data-verb]")) other.ariaDisabled = isBusy ? "true" : null;
+}
+
+export function selectProcess(event) {
+  const node = event.target.closest("[data-verbs]");
+  if (!node || (event.type === "keydown" && !["Enter", " "].includes(event.key))) return;
+  event.preventDefault();
+  chosenProcess = node.dataset.node;
+  showControls();
+}
+
+// `name` is undefined for a command that acts on the whole cluster.
+export async function control(verb, name) {
+  if (isBusy) return;
+  isBusy = true;
+  chosenProcess = name ?? chosenProcess;
+  endReplay();
+  showControls();
+  const output = byId("playground-result");
+  clearTimeout(resultTimer);
+  output.textContent = `Running: bazaar cluster ${verb} …`;
+  output.classList.remove("bad");
+  const headers = { "X-Playground-Token": sessionStorage.getItem("playground-token") };
+  const { data, error } = await call("/ui/control", { body: { verb, name }, headers, timeoutMs: CONTROL_TIMEOUT_MS });
+  isBusy = false;
+  showControls();
+  output.classList.toggle("bad", Boolean(error));
+  // The page shows the steps of an election or a catch-up itself.
+  const lines = data?.output.split("\n").filter((line) => !/^( |\d+ ms )/.test(line));
+  output.textContent = error ? error.message : lines.join("; ");
+  // The next command may come from a terminal, and would make this result stale.
+  const shownMs = error ? ERROR_SHOWN_MS : RESULT_SHOWN_MS;
+  resultTimer = setTimeout(() => {
+    resultTimer = undefined;
+    output.classList.remove("bad");
+    showControls();
+  }, shownMs);
+}
