@@ -303,3 +303,26 @@ fn there_is_one_temporary_checkpoint_at_a_time_and_it_is_deleted() {
     ReplicatedState::open(directory.path()).unwrap();
     assert!(!path.exists(), "the next start deletes it");
 }
+
+/// The archive's checksum covers only the transfer, and the digest only the orders.
+#[test]
+fn a_backup_of_a_file_that_was_already_corrupt_outside_the_orders_is_refused() {
+    let mut backup = Backup::take();
+    let db = StateDb::open(&backup.directory.path().join("db"), Faults::new(None)).unwrap();
+    for number in 0..5_000_u64 {
+        db.db().put(format!("~{number}"), number.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_be_bytes()).unwrap();
+    }
+    backup.checkpoint.path.set_file_name("larger");
+    db.checkpoint(&backup.checkpoint.path).unwrap();
+    let files = names_in(&backup.checkpoint.path).into_iter().filter(|name| name.ends_with(".sst"));
+    let files = files.map(|name| backup.checkpoint.path.join(name));
+    let largest = files.max_by_key(|path| path.metadata().unwrap().len()).unwrap();
+    let mut bytes = fs::read(&largest).unwrap();
+    let middle = bytes.len() / 2;
+    bytes[middle] ^= 1;
+    fs::write(largest, bytes).unwrap();
+    let archive = backup.bytes(&describe(&backup.checkpoint, "old", 3).unwrap());
+    let error = upload::receive(&backup.data(), Reader::open(&archive[..]).unwrap()).unwrap_err();
+    assert!(format!("{error:#}").contains("the checkpoint"), "{error:#}");
+    assert!(upload::stored(&backup.data()).is_none());
+}

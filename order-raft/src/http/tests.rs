@@ -275,3 +275,15 @@ async fn a_repair_gets_no_state_of_another_cluster_and_none_that_ends_before_its
     refused(ask(CLUSTER, applied + 1), ErrorKind::Overloaded, "its state is too old").await;
     assert_eq!(ask(CLUSTER, applied).send().await.unwrap().status(), 200);
 }
+
+/// Another request could replace the recorded switch, or the upload that it needs.
+#[tokio::test]
+async fn a_replica_that_has_agreed_to_a_switch_takes_no_other_until_it_restarts() {
+    let cluster = Cluster::start(0).await;
+    let request = json!({"plan": null, "discard_orders": CLUSTER});
+    let switch = async || -> Result<Value, CallError> {
+        Caller::new().post_json(&url(&cluster, "/admin/restore"), &request, WAIT_MAX).await
+    };
+    switch().await.unwrap();
+    assert!(matches!(switch().await, Err(CallError::Api(error)) if error.kind == ErrorKind::Overloaded));
+}

@@ -103,6 +103,7 @@ impl CatchUpRecorder {
     async fn observe(&self, mut log_end: u64) -> CaughtUp {
         let mut metrics = self.node.view.raft.metrics();
         let mut began = Instant::now();
+        let mut has_heard_leader = false;
         let mut pause = RETRY_PAUSE_MIN;
         let leader = loop {
             if self.node.catch_up_with_log().await.is_ok()
@@ -111,14 +112,17 @@ impl CatchUpRecorder {
                 break leader;
             }
             if self.node.view.hears_leader() {
+                has_heard_leader = true;
                 sleep(pause).await;
                 pause = RETRY_PAUSE_MAX.min(2 * pause);
             } else {
                 if let Ok(Err(_raft_has_stopped)) = timeout(LOOK_EVERY, metrics.changed()).await {
                     std::future::pending::<()>().await;
                 }
-                // Waiting for a leader is not part of the catch-up.
-                began = Instant::now();
+                // Waiting for the first leader is not part of the catch-up. A silence during the transfer is.
+                if !has_heard_leader {
+                    began = Instant::now();
+                }
                 pause = RETRY_PAUSE_MIN;
             }
         };
