@@ -2,7 +2,7 @@
 
 use std::{fs, path::PathBuf};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use bazaar_harness::{faults::disk::files, project};
 use regex::Regex;
 
@@ -37,7 +37,7 @@ fn the_readme_is_short() -> Result<()> {
 
 #[test]
 fn every_link_has_a_target_and_the_index_has_every_page() -> Result<()> {
-    let link = Regex::new(r"\]\(([^)#:]*)(?:#([^)]+))?\)")?;
+    let link = Regex::new(r"\]\(([^)#:]*)(?:#L\d+|#([^)]+))?\)")?;
     let punctuation = Regex::new(r"[^a-z0-9 -]")?;
     let anchor = |heading: &str| punctuation.replace_all(&heading.to_lowercase(), "").trim().replace(' ', "-");
     let index = fs::read_to_string(project().join("docs/README.md"))?;
@@ -62,13 +62,23 @@ fn every_link_has_a_target_and_the_index_has_every_page() -> Result<()> {
     Ok(())
 }
 
+/// With `UPDATE_DOCS`, this refreshes the line numbers instead.
 #[test]
-fn the_reading_list_names_items_that_exist() -> Result<()> {
+fn the_reading_list_links_to_the_lines_of_its_items() -> Result<()> {
     let list = project().join("docs/internals/reading-list.md");
-    for found in Regex::new(r"\[`(?:\w+::)?(\w+)`\]\(([^)]+)\)")?.captures_iter(&fs::read_to_string(&list)?) {
-        let definition = Regex::new(&format!(r"(fn|struct|enum|trait|pub) {}\b", &found[1]))?;
-        ensure!(definition.is_match(&fs::read_to_string(list.with_file_name(&found[2]))?), "{} is stale", &found[0]);
+    let old = fs::read_to_string(&list)?;
+    let mut new = old.clone();
+    for found in Regex::new(r"(\[`(?:(\w+)::)?(\w+)`\]\(([^)#]+))[^)]*\)")?.captures_iter(&old) {
+        let code = fs::read_to_string(list.with_file_name(&found[4]))?;
+        let owner = found.get(2).map_or(String::new(), |owner| format!(r"^impl[^\n]* {}\b.*?", owner.as_str()));
+        let definition = Regex::new(&format!(r"(?ms){owner}(fn|struct|enum|trait|pub) {}\b", &found[3]))?;
+        let end = definition.find(&code).with_context(|| format!("{} is stale", &found[0]))?.end();
+        new = new.replace(&found[0], &format!("{}#L{})", &found[1], code[..end].lines().count()));
     }
+    if std::env::var_os("UPDATE_DOCS").is_some() {
+        return Ok(fs::write(list, new)?);
+    }
+    ensure!(new == old, "items of the reading list have moved; run: scripts/check/lint --format");
     Ok(())
 }
 
