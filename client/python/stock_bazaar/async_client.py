@@ -238,10 +238,16 @@ class AsyncBazaar:
         return cast(types.Basket, await self._post(f"/baskets/{id:d}/change", body, key, timeout))
 
     async def return_basket(
-        self, id: int, body: types.BasketReturnBody = {}, *, key: str, timeout: float | None = None
+        self,
+        id: int,
+        body: types.BasketReturnBody = {},
+        *,
+        key: str,
+        cluster_id: str | None = None,
+        timeout: float | None = None,
     ) -> types.BasketReturn:
         """The `total` of the result is negative. A retry returns it again, so give the refund a key too."""
-        return cast(types.BasketReturn, await self._post(f"/baskets/{id:d}/returns", body, key, timeout))
+        return cast(types.BasketReturn, await self._post(f"/baskets/{id:d}/returns", body, key, timeout, cluster_id))
 
     def list_positions(
         self, account: str, *, after: str | None = None, page_size: int = 100, timeout: float | None = None

@@ -238,10 +238,16 @@ class Bazaar:
         return cast(types.Basket, self._post(f"/baskets/{id:d}/change", body, key, timeout))
 
     def return_basket(
-        self, id: int, body: types.BasketReturnBody = {}, *, key: str = NEW_KEY, timeout: float | None = None
+        self,
+        id: int,
+        body: types.BasketReturnBody = {},
+        *,
+        key: str = NEW_KEY,
+        cluster_id: str | None = None,
+        timeout: float | None = None,
     ) -> types.BasketReturn:
         """The `total` of the result is negative. A retry returns it again, so give the refund a key too."""
-        return cast(types.BasketReturn, self._post(f"/baskets/{id:d}/returns", body, key, timeout))
+        return cast(types.BasketReturn, self._post(f"/baskets/{id:d}/returns", body, key, timeout, cluster_id))
 
     def list_positions(
         self, account: str, *, after: str | None = None, page_size: int = 100, timeout: float | None = None

@@ -217,10 +217,10 @@ export class Bazaar {
   async returnBasket(
     id: number,
     body: types.BasketReturnBody = {},
-    options?: Options<"key">,
+    options?: Options<"key" | "clusterId">,
     ...surplus: never[]
   ): Promise<types.BasketReturn> {
-    return this.#post(`/baskets/${digits(id)}/returns`, body, options, surplus);
+    return this.#post(`/baskets/${digits(id)}/returns`, body, options, surplus, "clusterId");
   }
 
   listPositions(account: string, options?: ListOptions<never, string>): AsyncGenerator<types.Position> {
