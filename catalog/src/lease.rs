@@ -5,7 +5,7 @@
 use std::{convert::Infallible, sync::Arc};
 
 use bazaar_protocol::{
-    ApiError, MonotonicTime,
+    ApiError, ClusterId, MonotonicTime,
     internal::{CatalogHello, CatalogToReplica, ReplicaToCatalog},
 };
 use bazaar_runtime::{
@@ -26,7 +26,7 @@ pub(crate) async fn run(catalog: Arc<Catalog>, replicas: Arc<Replicas>) -> Infal
         let cluster = replicas.joined().await;
         // A random number that lets the replicas distinguish this process from other catalog incarnations.
         let hello = CatalogHello { incarnation: Uuid::new_v4().as_u64_pair().1 };
-        replicas.for_each(|_, dialer| stay_connected(Arc::clone(&catalog), dialer, hello, Arc::clone(&cluster))).await
+        replicas.for_each(|_, dialer| stay_connected(Arc::clone(&catalog), dialer, hello, cluster.clone())).await
     };
     tokio::select! {
         never = connecting => never,
@@ -60,7 +60,7 @@ async fn stay_connected(
     catalog: Arc<Catalog>,
     mut dialer: Dialer,
     hello: CatalogHello,
-    cluster: Arc<str>,
+    cluster: ClusterId,
 ) -> Infallible {
     loop {
         let Ok(link) = dialer.dial(hello, Some(&cluster)).await else { continue };
@@ -103,17 +103,17 @@ async fn serve_replica(
                     catalog.lease_granted(MonotonicTime::from_origin(asked_at), grant);
                 }
                 Some((ReplicaToCatalog::Batch { batch, commit_time }, cause)) => {
-                    let cluster = Arc::clone(link.cluster());
+                    let cluster = link.cluster().clone();
                     changes.push(cause.scope("publish", catalog.publish(cluster, batch, commit_time)).boxed());
                 }
                 Some((ReplicaToCatalog::Announce(announcement), cause)) => {
                     cause.scope("announce", async { catalog.announce(announcement, link.sender()) }).await;
                 }
                 Some((ReplicaToCatalog::Inventory(snapshot), _)) => {
-                    changes.push(catalog.replace(Arc::clone(link.cluster()), snapshot).boxed());
+                    changes.push(catalog.replace(link.cluster().clone(), snapshot).boxed());
                 }
                 Some((ReplicaToCatalog::DiscardCopy, _)) => {
-                    changes.push(catalog.discard(Arc::clone(link.cluster())).boxed());
+                    changes.push(catalog.discard(link.cluster().clone()).boxed());
                 }
             },
         }

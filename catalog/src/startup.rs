@@ -61,7 +61,7 @@ pub async fn run(
     let store = Arc::new(store);
     let catalog =
         Arc::new(Catalog::new(mirror, clock, config.leases, Arc::clone(&store) as _, shutdown.clone(), fatal.clone()));
-    let replicas = Replicas::new(&config, tls.connector(), cluster.map(Arc::from), None);
+    let replicas = Replicas::new(&config, tls.connector(), cluster, None);
 
     let tasks = TaskTracker::new();
     tasks.spawn(initial::list_stocks(Arc::clone(&catalog), Arc::clone(&replicas), options.stocks, shutdown.clone()));

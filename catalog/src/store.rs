@@ -9,6 +9,7 @@ use std::{
     time::Instant,
 };
 
+use bazaar_protocol::ClusterId;
 use bazaar_runtime::{
     process::open_files,
     storage::disk::{INFO_LOG_BYTES_MAX, INFO_LOGS_KEPT},
@@ -58,16 +59,16 @@ const HINT: &str =
 pub trait Store: Send + Sync {
     /// Records a change to the copy of `cluster`. A full inventory is written immediately, which blocks; other changes
     /// stay in memory until the next flush. The catalog must stop after an error.
-    fn write(&self, cluster: &str, change: &Change) -> Result<(), StoreError>;
+    fn write(&self, cluster: &ClusterId, change: &Change) -> Result<(), StoreError>;
 
     /// Atomically writes all buffered changes. This blocks the thread. The catalog must stop after an error.
     fn flush(&self) -> Result<(), StoreError>;
 }
 
 /// The cluster and the log index of the copy.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopyOrigin {
-    pub cluster_id: String,
+    pub cluster_id: ClusterId,
     pub applied: u64,
 }
 
@@ -87,7 +88,7 @@ pub struct RocksStore {
 impl RocksStore {
     /// Opens or creates the database. Also returns the stored copy and the id of its cluster, if there is a copy. Fails
     /// if any record is corrupt.
-    pub fn open(path: &Path) -> Result<(Self, Option<(String, InventoryCopy)>), StoreError> {
+    pub fn open(path: &Path) -> Result<(Self, Option<(ClusterId, InventoryCopy)>), StoreError> {
         let families = [STOCKS, META].map(|name| ColumnFamilyDescriptor::new(name, family_options()));
         let db = DB::open_cf_descriptors(&database_options(), path, families)
             .map_err(|cause| StoreError::Database { path: path.to_owned(), action: "open", cause })?;
@@ -97,7 +98,7 @@ impl RocksStore {
     }
 
     /// Reads the cluster id and the stocks from the database. Returns `None` if nothing has been stored yet.
-    fn load(&self) -> Result<Option<(String, InventoryCopy)>, StoreError> {
+    fn load(&self) -> Result<Option<(ClusterId, InventoryCopy)>, StoreError> {
         let position = self.db.get_cf(self.family(META), ORIGIN_KEY).map_err(|cause| self.failed("read", cause))?;
         let Some(position) = position else { return Ok(None) };
         let position: CopyOrigin = codec::decode(&position).map_err(|cause| self.corrupt(ORIGIN_KEY, cause))?;
@@ -149,13 +150,13 @@ impl RocksStore {
 }
 
 impl Store for RocksStore {
-    fn write(&self, cluster: &str, change: &Change) -> Result<(), StoreError> {
+    fn write(&self, cluster: &ClusterId, change: &Change) -> Result<(), StoreError> {
         let position = CopyOrigin { cluster_id: cluster.to_owned(), applied: change.through };
         match &change.update {
             // Buffer the stocks in memory for the next flush. A newer value of a stock replaces an older one.
             StockUpdate::Changed(stocks) => {
                 let mut unwritten = self.unwritten.lock();
-                let (mut changed, _) = unwritten.take().unwrap_or_default();
+                let mut changed = unwritten.take().map(|(stocks, _)| stocks).unwrap_or_default();
                 changed.extend(stocks.iter().map(|stock| (stock.name, *stock)));
                 *unwritten = Some((changed, position));
                 Ok(())
@@ -247,14 +248,16 @@ mod tests {
     fn the_next_start_has_the_stocks_and_the_position_of_the_last_flush() {
         let directory = tempfile::tempdir().unwrap();
         let (store, _) = RocksStore::open(directory.path()).unwrap();
-        store.write("c1", &change(5, StockUpdate::Changed(vec![stock("A", 1), stock("B", 2)]))).unwrap();
-        store.write("c1", &change(9, StockUpdate::Changed(vec![stock("B", 7)]))).unwrap();
+        store
+            .write(&"c1".parse().unwrap(), &change(5, StockUpdate::Changed(vec![stock("A", 1), stock("B", 2)])))
+            .unwrap();
+        store.write(&"c1".parse().unwrap(), &change(9, StockUpdate::Changed(vec![stock("B", 7)]))).unwrap();
         store.flush().unwrap();
-        store.write("c1", &change(10, StockUpdate::Changed(vec![stock("B", 8)]))).unwrap();
+        store.write(&"c1".parse().unwrap(), &change(10, StockUpdate::Changed(vec![stock("B", 8)]))).unwrap();
         drop(store);
         let (_store, copy) = RocksStore::open(directory.path()).unwrap();
         let (cluster, copy) = copy.unwrap();
-        assert_eq!((cluster.as_str(), copy.applied), ("c1", 9));
+        assert_eq!((&*cluster, copy.applied), ("c1", 9));
         let expected = [stock("A", 1), stock("B", 7)].map(|stock| (stock.name, stock));
         assert_eq!(copy.stocks, BTreeMap::from(expected));
     }
@@ -263,11 +266,13 @@ mod tests {
     fn a_new_inventory_replaces_every_stock() {
         let directory = tempfile::tempdir().unwrap();
         let (store, _) = RocksStore::open(directory.path()).unwrap();
-        store.write("c1", &change(5, StockUpdate::Changed(vec![stock("A", 1), stock("zz", 2)]))).unwrap();
+        store
+            .write(&"c1".parse().unwrap(), &change(5, StockUpdate::Changed(vec![stock("A", 1), stock("zz", 2)])))
+            .unwrap();
         store.flush().unwrap();
-        store.write("c1", &change(6, StockUpdate::Changed(vec![stock("A", 2)]))).unwrap();
+        store.write(&"c1".parse().unwrap(), &change(6, StockUpdate::Changed(vec![stock("A", 2)]))).unwrap();
         let whole = BTreeMap::from([stock("B", 3), stock("zz", 8)].map(|stock| (stock.name, stock)));
-        store.write("c1", &change(7, StockUpdate::All(whole.clone()))).unwrap();
+        store.write(&"c1".parse().unwrap(), &change(7, StockUpdate::All(whole.clone()))).unwrap();
         store.flush().unwrap();
         drop(store);
         let (_store, copy) = RocksStore::open(directory.path()).unwrap();
@@ -282,11 +287,11 @@ mod tests {
         let read_only =
             DB::open_cf_for_read_only(&Options::default(), directory.path(), [STOCKS, META], false).unwrap();
         let writable = std::mem::replace(&mut store.db, read_only);
-        store.write("c1", &change(5, StockUpdate::Changed(vec![stock("A", 1)]))).unwrap();
+        store.write(&"c1".parse().unwrap(), &change(5, StockUpdate::Changed(vec![stock("A", 1)]))).unwrap();
         let first = store.flush().unwrap_err().to_string();
         assert!(first.starts_with("cannot write the catalog's data") && first.contains("read only"), "{first}");
         store.db = writable;
-        store.write("c1", &change(6, StockUpdate::Changed(vec![stock("B", 1)]))).unwrap();
+        store.write(&"c1".parse().unwrap(), &change(6, StockUpdate::Changed(vec![stock("B", 1)]))).unwrap();
         assert_eq!(store.flush().unwrap_err().to_string(), first);
         assert_eq!(store.load().unwrap(), None);
     }
@@ -295,7 +300,7 @@ mod tests {
     fn a_corrupt_record_is_an_error_with_hint() {
         let directory = tempfile::tempdir().unwrap();
         let (store, _) = RocksStore::open(directory.path()).unwrap();
-        store.write("c1", &change(5, StockUpdate::Changed(vec![stock("A", 1)]))).unwrap();
+        store.write(&"c1".parse().unwrap(), &change(5, StockUpdate::Changed(vec![stock("A", 1)]))).unwrap();
         store.flush().unwrap();
         let record = bazaar_shop::codec::encode(&stock("A", 1));
         store.db.put_cf(store.family(STOCKS), "A", &record[..record.len() - 1]).unwrap();

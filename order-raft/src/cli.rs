@@ -3,7 +3,7 @@
 use std::{num::NonZeroUsize, path::PathBuf, process::ExitCode, sync::Arc};
 
 use anyhow::{Context, Result};
-use bazaar_protocol::Address;
+use bazaar_protocol::{Address, ClusterId};
 use bazaar_runtime::{
     CommonArgs, bind, check,
     link::isolation,
@@ -54,7 +54,7 @@ struct Args {
     /// Start a new cluster with this name, together with the other configured replicas. Without this option, a replica
     /// with an empty data directory waits until it is added to a cluster.
     #[arg(long, env = "BAZAAR_ORDER_BOOTSTRAP", value_name = "CLUSTER")]
-    bootstrap: Option<String>,
+    bootstrap: Option<ClusterId>,
     /// Let SIGUSR1 isolate this replica and SIGUSR2 reconnect it. Only `bazaar cluster` sets this.
     #[arg(long, hide = true)]
     allow_isolation: bool,

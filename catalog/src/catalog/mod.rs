@@ -30,7 +30,7 @@ use std::{
 
 use anyhow::anyhow;
 use bazaar_protocol::{
-    ApiError, ErrorKind, LogPosition, MonotonicTime,
+    ApiError, ClusterId, ErrorKind, LogPosition, MonotonicTime,
     api::leases::FrontendStatus,
     config::LeaseConfig,
     internal::{Announcement, CatalogToReplica, InventorySnapshot, LeaseGrant, PublishBatch, PublishReply},
@@ -219,7 +219,7 @@ impl Catalog {
     /// completes even if the caller is cancelled.
     pub(crate) async fn publish(
         self: &Arc<Self>,
-        cluster: Arc<str>,
+        cluster: ClusterId,
         batch: PublishBatch,
         commit_time: Duration,
     ) -> Result<Published, ApiError> {
@@ -234,7 +234,7 @@ impl Catalog {
     /// newer than the mirror is ignored.
     pub(crate) async fn replace(
         self: &Arc<Self>,
-        cluster: Arc<str>,
+        cluster: ClusterId,
         snapshot: InventorySnapshot,
     ) -> Result<Published, ApiError> {
         let catalog = Arc::clone(self);
@@ -243,7 +243,7 @@ impl Catalog {
 
     /// Empties the mirror after the leader finds that it does not match the order log, and warns the operator.
     /// Returns once no cache can return a stock from the old mirror.
-    pub(crate) async fn discard(self: &Arc<Self>, cluster: Arc<str>) -> Result<Published, ApiError> {
+    pub(crate) async fn discard(self: &Arc<Self>, cluster: ClusterId) -> Result<Published, ApiError> {
         let catalog = Arc::clone(self);
         self.detached(async move {
             let store = catalog.store.lock().await;
@@ -291,7 +291,7 @@ impl Catalog {
 
     /// Checks a batch, stores it and exposes it. If the batch is inconsistent with the stocks in the mirror, nothing is
     /// stored, and the reply asks the leader for the full inventory.
-    async fn apply_batch(&self, cluster: &str, batch: PublishBatch) -> Result<Published, ApiError> {
+    async fn apply_batch(&self, cluster: &ClusterId, batch: PublishBatch) -> Result<Published, ApiError> {
         let store = self.store.lock().await;
         let store = store.as_ref().ok_or_else(stopping)?;
         // Only the task that holds the `store` lock changes the stocks, so the verdict remains valid after the mirror
@@ -327,7 +327,7 @@ impl Catalog {
     /// because an inventory can be large.
     async fn apply_inventory(
         self: Arc<Self>,
-        cluster: Arc<str>,
+        cluster: ClusterId,
         snapshot: InventorySnapshot,
     ) -> Result<Published, ApiError> {
         let store = self.store.lock().await;
@@ -345,7 +345,7 @@ impl Catalog {
     fn store_inventory(
         &self,
         store: &dyn Store,
-        cluster: &str,
+        cluster: &ClusterId,
         snapshot: InventorySnapshot,
     ) -> Result<Option<Change>, ApiError> {
         if !self.read().accepts_inventory(&snapshot)? {
@@ -445,7 +445,7 @@ mod tests {
     struct FullDisk;
 
     impl Store for FullDisk {
-        fn write(&self, _cluster: &str, _change: &Change) -> Result<(), StoreError> {
+        fn write(&self, _cluster: &ClusterId, _change: &Change) -> Result<(), StoreError> {
             Err(StoreError::Record { path: PathBuf::from("copy"), key: "A".into(), cause: DecodeError::Empty })
         }
 
@@ -457,7 +457,7 @@ mod tests {
     struct NoDisk;
 
     impl Store for NoDisk {
-        fn write(&self, _cluster: &str, _change: &Change) -> Result<(), StoreError> {
+        fn write(&self, _cluster: &ClusterId, _change: &Change) -> Result<(), StoreError> {
             Ok(())
         }
 
@@ -475,7 +475,7 @@ mod tests {
         let catalog = Arc::new(Catalog::new(mirror, clock, leases, Arc::new(NoDisk), CancellationToken::new(), fatal));
         let publish = |through: u64| {
             catalog.publish(
-                "c1".into(),
+                "c1".parse().unwrap(),
                 PublishBatch { previous: through - 1, through, changes: Vec::new() },
                 Duration::ZERO,
             )
@@ -505,7 +505,7 @@ mod tests {
         // Repeated, because `select!` picks a random branch unless it is biased.
         for _ in 0..50 {
             let batch = PublishBatch { previous: 0, through: 1, changes: Vec::new() };
-            assert_eq!(catalog.publish("c1".into(), batch, Duration::ZERO).await.unwrap_err(), stopping());
+            assert_eq!(catalog.publish("c1".parse().unwrap(), batch, Duration::ZERO).await.unwrap_err(), stopping());
         }
     }
 
@@ -523,7 +523,7 @@ mod tests {
             fatal,
         ));
         let batch = PublishBatch { previous: 0, through: 1, changes: Vec::new() };
-        let error = catalog.publish("c1".into(), batch, Duration::ZERO).await.unwrap_err();
+        let error = catalog.publish("c1".parse().unwrap(), batch, Duration::ZERO).await.unwrap_err();
         assert_eq!(error.kind, ErrorKind::Internal);
         assert!(error.message.contains("is stopping: the catalog's data in copy is corrupt"), "{error}");
         assert_eq!(catalog.read().applied(), 0);

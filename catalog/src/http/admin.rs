@@ -1,10 +1,8 @@
 //! `POST /admin/stocks`, for operators.
 
-use std::sync::Arc;
-
 use axum::{extract::State, http::HeaderMap, response::Response};
 use bazaar_protocol::{
-    ApiError, CommitStatus, ErrorKind,
+    ApiError, ClusterId, CommitStatus, ErrorKind,
     api::{
         Data,
         admin::ListingReceipt,
@@ -60,7 +58,7 @@ pub(super) async fn change_listing(
 
 impl Leader for AppState {
     /// Returns the cluster id, or `catalog_unavailable` if the catalog does not know it yet.
-    async fn cluster(&self) -> Result<Arc<str>, ApiError> {
+    async fn cluster(&self) -> Result<ClusterId, ApiError> {
         let no_stocks = || ApiError::new(ErrorKind::CatalogUnavailable, "the catalog has no stocks yet; try again");
         self.replicas.cluster().ok_or_else(no_stocks)
     }

@@ -98,7 +98,7 @@ async fn stock_response(
             let version = ClusterNumber { number: stock.version, cluster };
             add_cluster_header(
                 ([(header::ETAG, version.etag())], body(stock)).into_response(),
-                version.cluster.as_deref(),
+                version.cluster.as_ref(),
             )
         }
         None => stock_not_found().into_response(),
@@ -137,7 +137,7 @@ pub(super) async fn list(
         let reading = app.catalog.read().list(page.as_ref(), awaited, app.catalog.clock.now());
         let cluster = app.replicas.cluster();
         let extra = read_headers(&reading, query.consistency)?;
-        Ok(add_cluster_header((extra, JsonResponse(reading.value)).into_response(), cluster.as_deref()))
+        Ok(add_cluster_header((extra, JsonResponse(reading.value)).into_response(), cluster.as_ref()))
     };
     // Listing all stocks is slow, so it runs on another thread. A page is quick and is built here, so that it never
     // waits behind such lists.

@@ -158,7 +158,7 @@ impl FakeLeader {
     }
 
     fn accept<P: Protocol>(&self, request: Request) -> Result<(Response, Accepted<P>), ApiFailure> {
-        let cluster = self.cluster_id.lock().clone();
+        let cluster = self.cluster_id.lock().parse().unwrap();
         Ok(Hello::<P>::of(&request, Identity::Replica(3), &cluster)?.accept(&cluster))
     }
 

@@ -156,7 +156,7 @@ impl Context {
         }
         let replicas = Replica::all(&self.cluster()?, self.frontend.caller());
         let healths = join_all(replicas.iter().map(Replica::health)).await;
-        let configured: Vec<String> = healths.into_iter().flatten().filter_map(|health| health.cluster_id).collect();
+        let configured: Vec<_> = healths.into_iter().flatten().filter_map(|health| health.cluster_id).collect();
         let matches = match self.wait_for(self.frontend.cluster_id()).await {
             Some(id) if !configured.is_empty() => configured.contains(&id),
             _ => self.args.config.is_some(),

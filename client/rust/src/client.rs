@@ -78,7 +78,7 @@ pub struct Reply<T> {
     /// Whether the request was a retry: an earlier request with the same key already made this change.
     pub replayed: bool,
     /// The cluster that responded. Save it with an order number or a version; see [`Bazaar::of_cluster`].
-    pub cluster_id: Option<String>,
+    pub cluster_id: Option<crate::types::ClusterId>,
     /// For a lookup: identifies this version of the stock.
     pub etag: Option<String>,
     /// For a lookup: how the frontend used its cache.
@@ -93,7 +93,7 @@ impl<T: DeserializeOwned> Reply<T> {
         Ok(Self {
             data: response.json::<Data<T>>()?.data,
             replayed: response.header(headers::IDEMPOTENCY_REPLAYED) == Some("true"),
-            cluster_id: response.header(headers::CLUSTER_ID).map(str::to_owned),
+            cluster_id: response.header(headers::CLUSTER_ID).and_then(|id| id.parse().ok()),
             etag: response.header(header::ETAG.as_str()).map(str::to_owned),
             cache: match response.header(headers::CACHE) {
                 Some("hit") => Some(CacheUse::Hit),

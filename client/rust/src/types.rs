@@ -7,7 +7,7 @@
 //! send new error kinds, event types and basket states; they arrive as the `Other` variant.
 
 pub use bazaar_protocol::{
-    ApiError, ClusterNumber as Cursor, CommitStatus, ErrorKind,
+    ApiError, ClusterId, ClusterNumber as Cursor, CommitStatus, ErrorKind,
     api::{
         BatchResult, ErrorBody, KeyOutcome as KeyResult, KeyedTradeBody, LeaderView as Leader, OrderView as Order,
         RejectionView as Rejection, StockView as Stock, TradeBatchBody, TradeBody, TradeReceipt,

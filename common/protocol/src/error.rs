@@ -7,7 +7,7 @@ use bazaar_shop::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::{ReplicaId, limits::MESSAGE_BYTES_MAX};
+use crate::{ClusterId, ReplicaId, limits::MESSAGE_BYTES_MAX};
 
 bazaar_shop::open_enum! {
     /// The machine-readable error kind.
@@ -193,7 +193,7 @@ pub struct ApiError {
     /// Between processes: the cluster of the responding process, for `wrong_cluster`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "internal", schema(value_type = Option<String>))]
-    pub cluster_id: Option<Box<str>>,
+    pub cluster_id: Option<ClusterId>,
     /// For lookups: whether `consistency=stale` would get an older value.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub stale_available: bool,

@@ -25,7 +25,7 @@ use bazaar_shop::{
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::{
-    LogPosition, ReplicaId,
+    ClusterId, LogPosition, ReplicaId,
     api::{Role, ServiceAddress},
     error::{ApiError, CommitStatus, ErrorKind},
     limits::{BATCH_TRADES_MAX, INTERNAL_BODY_BYTES_MAX},
@@ -272,7 +272,7 @@ pub enum ReplicaToCatalog {
 /// The body of `POST /admin/join`, with which the leader tells a new replica which cluster it is joining.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinRequest {
-    pub cluster_id: String,
+    pub cluster_id: ClusterId,
 }
 
 /// The replica's response to [`JoinRequest`]. The replica has stored the cluster's id and accepts Raft messages.
@@ -304,7 +304,7 @@ impl RejoinRequest {
 /// its files.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RejoinReply {
-    pub cluster_id: String,
+    pub cluster_id: ClusterId,
 }
 
 /// A lease from the leader, which permits the catalog to serve lookups for a limited time.

@@ -47,6 +47,7 @@
 //! Read [`api::TradeBody`] and [`ApiError`] for the client side and [`internal`] for the server side.
 
 pub mod api;
+mod cluster_id;
 #[cfg(feature = "internal")]
 pub mod config;
 pub mod connection;
@@ -69,6 +70,7 @@ pub mod text;
 
 pub use crate::{
     api::cluster_number::ClusterNumber,
+    cluster_id::ClusterId,
     error::{ApiError, Attempt, CommitStatus, ErrorKind},
     replica_id::ReplicaId,
 };

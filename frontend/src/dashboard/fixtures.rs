@@ -33,7 +33,7 @@ pub(crate) fn replica(id: ReplicaId) -> ReplicaState {
     let last = Some(LogPosition { term: 7, index: 40 });
     let raft = RaftView {
         id,
-        cluster_id: "bazaar-1".into(),
+        cluster_id: "bazaar-1".parse().unwrap(),
         role: health.role,
         term: 7,
         vote: VoteView { candidate: 3, committed: true },

@@ -49,7 +49,7 @@ mod tests;
 use std::{sync::Arc, time::Duration};
 
 use bazaar_protocol::{
-    ApiError, CommitStatus, ErrorKind, ReplicaId,
+    ApiError, ClusterId, CommitStatus, ErrorKind, ReplicaId,
     api::LeaderView,
     config::ClusterConfig,
     query::{NewestOrder, TypedQuery},
@@ -126,7 +126,7 @@ impl Gateway {
     }
 
     /// The cluster of this frontend. It is known once a leader was found, so always after a response, and never changes.
-    pub(crate) fn cluster(&self) -> Option<Arc<str>> {
+    pub(crate) fn cluster(&self) -> Option<ClusterId> {
         self.replicas.cluster()
     }
 
@@ -134,7 +134,7 @@ impl Gateway {
     ///
     /// # Errors
     /// As [`Self::query`].
-    pub(crate) async fn find_cluster(&self) -> Result<Arc<str>, ApiError> {
+    pub(crate) async fn find_cluster(&self) -> Result<ClusterId, ApiError> {
         if self.cluster().is_none() {
             // The result is not needed. Any query waits until a leader is found, and then the cluster is known.
             self.query(NewestOrder).await?;
@@ -191,7 +191,7 @@ impl Gateway {
             term: report.term,
             ready: !report.is_stalled && !report.no_space,
             quorum_ack_age_ms: report.quorum_ack_age_ms,
-            cluster_id: directory.cluster().map(ToString::to_string),
+            cluster_id: directory.cluster().cloned(),
         })
     }
 

@@ -8,7 +8,7 @@ use axum::{
     response::Response,
 };
 use bazaar_protocol::{
-    ErrorKind,
+    ClusterId, ErrorKind,
     api::{
         Data, KeyOutcome, OrderPage, OrderView, RejectionView,
         baskets::{BasketReturn, BasketView},
@@ -76,7 +76,7 @@ pub(super) struct Reader<'a> {
     app: &'a App,
     sender: &'a Sender,
     /// The cluster that the client expects.
-    named: Option<Arc<str>>,
+    named: Option<ClusterId>,
 }
 
 impl<'a> Reader<'a> {
@@ -137,7 +137,7 @@ impl<'a> Reader<'a> {
 
     /// Adds the `X-Cluster-Id` header with the cluster of this frontend.
     pub(super) fn add_cluster_header(&self, response: Response) -> Response {
-        add_cluster_header(response, self.app.gateway.cluster().as_deref())
+        add_cluster_header(response, self.app.gateway.cluster().as_ref())
     }
 }
 

@@ -9,7 +9,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use bazaar_protocol::{
-    ApiError, Attempt, ErrorKind,
+    ApiError, Attempt, ClusterId, ErrorKind,
     api::{
         Data, LookupQuery, StockView,
         admin::ListingReceipt,
@@ -180,7 +180,7 @@ pub(super) async fn list(app: &App, query: StockPageQuery, consistency: Consiste
         response.headers_mut().insert(headers::LOG_INDEX, log_index);
     }
     mark_if_stale(&mut response, stocks.stale);
-    Ok(add_cluster_header(response, stocks.cluster.as_deref()))
+    Ok(add_cluster_header(response, stocks.cluster.as_ref()))
 }
 
 /// List, change or remove a stock
@@ -210,7 +210,7 @@ pub(super) async fn change(
 
 impl Leader for App {
     /// Returns the cluster of this frontend, and waits for a leader if the cluster is not known yet.
-    async fn cluster(&self) -> Result<Arc<str>, ApiError> {
+    async fn cluster(&self) -> Result<ClusterId, ApiError> {
         self.gateway.find_cluster().await
     }
 

@@ -47,7 +47,7 @@ pub(super) async fn execute(
     trade.legacy_side = legacy_side;
     check_prices(&head.sender, [trade.price])?;
     trade.is_account_implied = head.sender.imply_account(&mut trade.account)?;
-    let cluster = required.and_then(|version| version.cluster.as_deref());
+    let cluster = required.and_then(|version| version.cluster.as_ref());
     // If the required version comes from another cluster, this replaces it with one that the leader will reject.
     versions::void_foreign_versions(&app.gateway, slice::from_mut(&mut trade), cluster).await?;
 
@@ -139,14 +139,14 @@ async fn trade_batch(app: &App, request: Request) -> Result<Response, ApiFailure
         trade.key = trade.key.scoped(sender.scope());
         trade.is_account_implied = sender.imply_account(&mut trade.account)?;
     }
-    versions::void_foreign_versions(&app.gateway, &mut trades, named.as_deref()).await?;
+    versions::void_foreign_versions(&app.gateway, &mut trades, named.as_ref()).await?;
     let required: Vec<Option<u64>> = trades.iter().map(|trade| trade.stock_version).collect();
     let decisions = writes::decide_all(app, trades.into_iter().map(Operation::Trade).collect()).await?;
     let results = decisions.iter().zip(required).map(|(decision, version)| versions::receipt(decision, version));
     let counted =
         results.map(|result| result.inspect_err(|error| FAILURES.counter_of(&[error.kind.as_str()]).increment(1)));
     let results: Vec<BatchResult> = counted.map(BatchResult::from).collect();
-    Ok(add_cluster_header(large_json(memory, &Data { data: results }), app.gateway.cluster().as_deref()))
+    Ok(add_cluster_header(large_json(memory, &Data { data: results }), app.gateway.cluster().as_ref()))
 }
 
 /// Return an order

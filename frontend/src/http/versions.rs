@@ -4,10 +4,8 @@
 //! from the old cluster, while version 12 in the new one has another price. Such a trade must be rejected, unless it is
 //! a retry of a trade that the backup contains.
 
-use std::sync::Arc;
-
 use bazaar_protocol::{
-    ApiError, ErrorKind,
+    ApiError, ClusterId, ErrorKind,
     api::{
         TradeReceipt,
         cluster_number::{NO_VERSION, is_own},
@@ -45,7 +43,7 @@ pub(super) fn receipt(decision: &Decision, required_version: Option<u64>) -> Res
 pub(super) async fn void_foreign_versions(
     gateway: &Gateway,
     trades: &mut [Trade],
-    named: Option<&str>,
+    named: Option<&ClusterId>,
 ) -> Result<(), ApiError> {
     let requires_version = trades.iter().any(|trade| trade.stock_version.is_some());
     if requires_version && !is_own(named, Some(&gateway.find_cluster().await?)) {
@@ -75,7 +73,7 @@ async fn void_version(gateway: &Gateway, trade: &mut Trade) -> Result<(), ApiErr
 pub(super) async fn check_cluster(
     gateway: &Gateway,
     key: &IdempotencyKey,
-    named: Option<Arc<str>>,
+    named: Option<ClusterId>,
     message: &str,
 ) -> Result<(), ApiError> {
     // If the backup contains the key, the request proceeds: the leader only replays the first result.

@@ -149,7 +149,7 @@ impl WriteHead {
             response.headers_mut().insert(headers::IDEMPOTENCY_REPLAYED, HeaderValue::from_static("true"));
         }
         if response.status().is_success() {
-            add_cluster_header(response, app.gateway.cluster().as_deref())
+            add_cluster_header(response, app.gateway.cluster().as_ref())
         } else {
             response
         }

@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 
 use axum::http::{HeaderMap, HeaderValue};
 use bazaar_protocol::{
-    Address, ApiError, ErrorKind,
+    Address, ApiError, ClusterId, ErrorKind,
     api::{Data, ErrorBody, headers, leases::FrontendStatus, stock_list::StockPage},
     config::ReadConsistency,
     internal::{Fetch, Reading},
@@ -63,7 +63,7 @@ pub(crate) struct ListResponse {
     pub(crate) body: Bytes,
     /// The log index at which the list was current.
     pub(crate) log_index: Option<HeaderValue>,
-    pub(crate) cluster: Option<Arc<str>>,
+    pub(crate) cluster: Option<ClusterId>,
     /// Whether the catalog marked it as possibly stale.
     pub(crate) stale: bool,
 }

@@ -11,7 +11,7 @@ use std::{
 };
 
 use bazaar_protocol::{
-    MonotonicTime,
+    ClusterId, MonotonicTime,
     internal::{
         CacheHello, CatalogToFrontend, FETCHES_MAX, FrontendToCatalog, InvalidatedStocks, Reading, Serving, Wait,
     },
@@ -64,7 +64,7 @@ impl LinkTask {
         loop {
             let cluster = self.replicas.cluster();
             let hello = CacheHello { incarnation, public: self.replicas.public().unwrap_or(self.public) };
-            let dialing = self.dialer.dial(hello, cluster.as_deref());
+            let dialing = self.dialer.dial(hello, cluster.as_ref());
             let Some(dialed) = shutdown.run_until_cancelled(dialing).await else { return };
             if let Ok(mut link) = dialed {
                 // `has_closed` is true if `serve` has returned, and false if the shutdown has interrupted it.
@@ -155,7 +155,7 @@ impl LinkTask {
                     }
                     Some((CatalogToFrontend::Prefetched(stocks), _)) => {
                         for stock in &stocks {
-                            lookups.change(|cache, _| cache.refill(stock, Some(Arc::clone(link.cluster()))));
+                            lookups.change(|cache, _| cache.refill(stock, Some(link.cluster().clone())));
                         }
                         // If the change was announced, its invalidation came before the leader had applied it.
                         (self.on_change)();
@@ -183,8 +183,8 @@ fn invalidate(lookups: &Lookups, stocks: &InvalidatedStocks) -> FrontendToCatalo
 }
 
 /// Stores the catalog's response in the cache, and passes it to the waiting lookup.
-fn complete(lookups: &Lookups, queued: QueuedFetch, reading: &Reading<Option<Stock>>, cluster: &Arc<str>) {
-    let response = reading.value.map(|stock| Arc::new(StockResponse::new(&stock, Some(Arc::clone(cluster)))));
+fn complete(lookups: &Lookups, queued: QueuedFetch, reading: &Reading<Option<Stock>>, cluster: &ClusterId) {
+    let response = reading.value.map(|stock| Arc::new(StockResponse::new(&stock, Some(cluster.clone()))));
     match &response {
         Some(response) if reading.cacheable => lookups.change(|cache, _| cache.fill(Arc::clone(response))),
         // We wanted to cache the stock, but the catalog has not allowed it, for example because the stock is changing.
@@ -236,7 +236,9 @@ mod tests {
             let address = listener.local_addr().unwrap();
             let (accepted, mut links) = mpsc::unbounded_channel();
             let accept = move |request: Request| {
-                let (response, link) = Hello::<CacheHello>::of(&request, Identity::Catalog, "c1").unwrap().accept("c1");
+                let (response, link) = Hello::<CacheHello>::of(&request, Identity::Catalog, &"c1".parse().unwrap())
+                    .unwrap()
+                    .accept(&"c1".parse().unwrap());
                 assert!(accepted.send(link).is_ok());
                 std::future::ready(response)
             };
@@ -250,7 +252,7 @@ mod tests {
             let lookups = Arc::new(Lookups::new(cache_size, Clock::start(), client, None));
             let task = LinkTask {
                 lookups: Arc::clone(&lookups),
-                replicas: Replicas::new(&config, Connector::default(), Some("c1".into()), None),
+                replicas: Replicas::new(&config, Connector::default(), Some("c1".parse().unwrap()), None),
                 dialer: Dialer::new(Connector::default(), Identity::Frontend, Identity::Catalog, address.to_string()),
                 queue,
                 public: address,

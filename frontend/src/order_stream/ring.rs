@@ -1,13 +1,9 @@
 //! Ring buffer of the newest events, and their form as server-sent events.
 
-use std::{
-    collections::VecDeque,
-    sync::{Arc, OnceLock},
-    time::Instant,
-};
+use std::{collections::VecDeque, sync::OnceLock, time::Instant};
 
 use bazaar_protocol::{
-    ClusterNumber,
+    ClusterId, ClusterNumber,
     api::{OrderView, events::EventView},
 };
 use bazaar_shop::{
@@ -97,7 +93,7 @@ pub(super) enum RingRead {
 /// The newest events. Invariant: their numbers continue `start` without gaps.
 #[derive(Debug)]
 pub(super) struct Ring {
-    cluster: Option<Arc<str>>,
+    cluster: Option<ClusterId>,
     start: Progress,
     events: VecDeque<Buffered>,
     weight: usize,
@@ -109,7 +105,7 @@ pub(super) struct Ring {
 
 impl Ring {
     /// An empty buffer for the events after `start`.
-    pub(super) fn starting_after(start: Progress, cluster: Option<Arc<str>>) -> Self {
+    pub(super) fn starting_after(start: Progress, cluster: Option<ClusterId>) -> Self {
         Self { cluster, start, events: VecDeque::new(), weight: 0, current_at: None, rollbacks: 0 }
     }
 
@@ -159,7 +155,7 @@ impl Ring {
 /// chunk. Each event is serialized only once for all readers that see it alike.
 fn chunk<'a>(
     last: u64,
-    cluster: Option<&Arc<str>>,
+    cluster: Option<&ClusterId>,
     events: impl IntoIterator<Item = &'a Buffered>,
     filter: &Filter,
 ) -> Chunk {
@@ -189,7 +185,7 @@ fn chunk<'a>(
 /// Builds a chunk from events that were read from the leader instead of the buffer.
 pub(super) fn chunk_of(
     last: u64,
-    cluster: Option<Arc<str>>,
+    cluster: Option<ClusterId>,
     events: impl IntoIterator<Item = Event>,
     filter: &Filter,
 ) -> Chunk {
@@ -204,20 +200,20 @@ pub(super) fn chunk_of(
 /// The event has data, because some libraries forget the id of an event without data. It omits the optional space after
 /// `data:`, so that a simple client can treat every line with `data: ` as an order or a reset.
 pub(super) fn start(cursor: &ClusterNumber) -> Chunk {
-    let data = json!({ "cluster_id": cursor.cluster.as_deref() });
+    let data = json!({ "cluster_id": cursor.cluster.as_ref() });
     Chunk { bytes: format!("event: start\nid: {cursor}\ndata:{data}\n\n").into(), last: cursor.number, count: 0 }
 }
 
 /// Builds the `reset` event. It tells the client to discard what it has received, because the stream starts again from
 /// the cluster's first order or event.
-pub(super) fn reset(cluster: Option<Arc<str>>, message: &str) -> Chunk {
-    let data = json!({ "cluster_id": cluster.as_deref(), "message": message });
+pub(super) fn reset(cluster: Option<ClusterId>, message: &str) -> Chunk {
+    let data = json!({ "cluster_id": cluster.as_ref(), "message": message });
     let first = ClusterNumber { number: 0, cluster };
     Chunk { bytes: format!("event: reset\nid: {first}\ndata: {data}\n\n").into(), last: 0, count: 0 }
 }
 
 /// Formats one event as a server-sent event, with only the fields that the reader of `filter` may see.
-fn serialize(event: &Event, cluster: Option<&Arc<str>>, filter: &Filter) -> Bytes {
+fn serialize(event: &Event, cluster: Option<&ClusterId>, filter: &Filter) -> Bytes {
     let scope = filter.scope.as_ref();
     let (kind, data) = match (filter.view, event) {
         (View::Orders, Event::Order(order)) => ("order", serde_json::to_string(&OrderView::in_event(order, scope))),

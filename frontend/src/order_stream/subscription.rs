@@ -10,7 +10,7 @@ use std::{
 };
 
 use bazaar_protocol::{
-    ClusterNumber,
+    ClusterId, ClusterNumber,
     api::cluster_number::is_own,
     query::{FindEvents, FindOrders},
 };
@@ -195,7 +195,7 @@ impl Subscription {
 /// Returns a stream's first event. `end` is the number of the leader's newest order or event. The result
 /// is `start`, unless the client's cursor may come from another cluster or lies beyond `end`. Then it is `reset`, and
 /// the client gets everything from the beginning.
-pub(super) fn first_chunk(cursor: Option<ClusterNumber>, end: u64, view: View, cluster: Option<Arc<str>>) -> Chunk {
+pub(super) fn first_chunk(cursor: Option<ClusterNumber>, end: u64, view: View, cluster: Option<ClusterId>) -> Chunk {
     let Some(ClusterNumber { number: after, cluster: named }) = cursor else {
         return start(&ClusterNumber { number: end, cluster });
     };
@@ -206,7 +206,7 @@ pub(super) fn first_chunk(cursor: Option<ClusterNumber>, end: u64, view: View, c
         // The cursor lies beyond the leader's newest number. Waiting for that number would silently skip all orders up
         // to it, so we reset the stream.
         format!("{noun} {after} does not exist in this cluster, whose last {noun} is {end}")
-    } else if after > 0 && !is_own(named.as_deref(), cluster.as_deref()) {
+    } else if after > 0 && !is_own(named.as_ref(), cluster.as_ref()) {
         // The client can hold orders that the restore lost, and whose numbers were reused (ADR 0016).
         format!("cursor {after} has no cluster id, and this cluster was restored from a backup")
     } else {

@@ -38,7 +38,7 @@ fn orders(numbers: std::ops::RangeInclusive<u64>) -> Vec<Event> {
 
 #[test]
 fn an_event_has_the_orders_number_and_cluster_as_id() {
-    let chunk = chunk_of(7, Some("c".into()), orders(7..=7), &Filter::default());
+    let chunk = chunk_of(7, Some("c".parse().unwrap()), orders(7..=7), &Filter::default());
     let expected = "event: order\nid: 7@c\ndata: {\"number\":7,\"name\":\"GameStart\",\"type\":\"buy\",\"quantity\":3,\"price\":15.99,\"stock_version\":8,\"time\":\"1970-01-01T00:00:00.000Z\",\"key\":\"k7\"}\n\n";
     assert_eq!((std::str::from_utf8(&chunk.bytes).unwrap(), chunk.last, chunk.count), (expected, 7, 1));
 }

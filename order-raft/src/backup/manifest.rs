@@ -3,13 +3,13 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, bail, ensure};
-use bazaar_protocol::ReplicaId;
+use bazaar_protocol::{ClusterId, ReplicaId};
 use bazaar_runtime::backup::{FORMAT, Manifest};
 
 use crate::{raft::data_dir::DATA_FORMAT, snapshot_dir::SnapshotDir, state_machine::store::StateDb};
 
 /// Builds the manifest for a `checkpoint` of this cluster and replica. Reads all its files, so it blocks.
-pub(crate) fn describe(checkpoint: &SnapshotDir, cluster_id: &str, replica: ReplicaId) -> Result<Manifest> {
+pub(crate) fn describe(checkpoint: &SnapshotDir, cluster_id: &ClusterId, replica: ReplicaId) -> Result<Manifest> {
     let db = StateDb::open_read_only(&checkpoint.path)?;
     let last_applied = db.position()?.last_applied.context("the checkpoint has no log position")?;
     let totals = db.totals()?;

@@ -13,7 +13,7 @@ use std::{
 
 use anyhow::{Context, Result, bail, ensure};
 use bazaar_protocol::{
-    ReplicaId,
+    ClusterId, ReplicaId,
     config::{ClusterConfig, ReplicaConfig},
 };
 use bazaar_runtime::{Caller, backup::read_archive, http::blocking, offload};
@@ -45,7 +45,7 @@ const ASK_AGAIN_AFTER: Duration = Duration::from_secs(5);
 /// A corrupt replica's request for another replica's state, with the conditions that this state must meet.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct StateRequest {
-    pub(crate) cluster_id: String,
+    pub(crate) cluster_id: ClusterId,
     /// The state must include the entry with this index: the last one that the replica has purged, or 0.
     pub(crate) through: u64,
     /// The free space on the corrupt replica's disk, in bytes. The state must not be larger.

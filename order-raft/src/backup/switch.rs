@@ -15,11 +15,8 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use bazaar_protocol::{
-    ApiError, ErrorKind, ReplicaId,
-    api::{
-        RESTORED_CLUSTER, is_restored_after,
-        restore::{RestorePlan, RestoreView, SetAside, SwitchRequest, Switched},
-    },
+    ApiError, ClusterId, ErrorKind, ReplicaId,
+    api::restore::{RestorePlan, RestoreView, SetAside, SwitchRequest, Switched},
 };
 use bazaar_runtime::storage::{
     data_dir::{DataDir, write_durably},
@@ -59,7 +56,7 @@ const COUNTS_MAX: u32 = 3;
 struct Pending {
     plan: Option<RestorePlan>,
     /// The cluster whose data the replica had when it agreed.
-    from: Option<String>,
+    from: Option<ClusterId>,
     /// The name of the subdirectory for that data.
     directory: String,
     /// Whether all old files have moved. From then on, files with the same names are those of the new cluster.
@@ -69,7 +66,7 @@ struct Pending {
 }
 
 /// Checks that the operator has agreed to discard the data of a replica that belongs to the cluster `own`.
-pub(crate) fn check_consent(own: Option<&str>, discard_orders: Option<&str>) -> Result<(), ApiError> {
+pub(crate) fn check_consent(own: Option<&ClusterId>, discard_orders: Option<&ClusterId>) -> Result<(), ApiError> {
     match own {
         Some(own) if discard_orders != Some(own) => {
             let why = format!("it has the data of cluster {own}; to set that aside, add: --discard-orders {own}");
@@ -82,19 +79,18 @@ pub(crate) fn check_consent(own: Option<&str>, discard_orders: Option<&str>) -> 
 /// Decides whether a replica must switch. `Ok(false)` means that it already is what the request asks for. `peers` is
 /// the Raft address in its own configuration.
 pub(crate) fn check(own: &RestoreView, peers: &str, request: &SwitchRequest) -> Result<bool, ApiError> {
-    let cluster = own.cluster_id.as_deref();
-    if cluster == request.plan.as_ref().map(|plan| plan.cluster_id.as_str()) {
+    let cluster = own.cluster_id.as_ref();
+    if cluster == request.plan.as_ref().map(|plan| &plan.cluster_id) {
         return Ok(false);
     }
-    check_consent(cluster, request.discard_orders.as_deref())?;
+    check_consent(cluster, request.discard_orders.as_ref())?;
     let Some(plan) = &request.plan else { return Ok(true) };
     // The id becomes part of a directory's name.
-    let suffix = plan.cluster_id.strip_prefix(RESTORED_CLUSTER);
-    if !suffix.is_some_and(|suffix| suffix.len() <= 32 && suffix.bytes().all(|byte| byte.is_ascii_hexdigit())) {
+    if !plan.cluster_id.is_restored() {
         return Err(ApiError::invalid(format!("invalid id for a restored cluster: {:?}", plan.cluster_id)));
     }
     // The frontends and the catalog move only to a later cluster.
-    if cluster.is_some_and(|cluster| !is_restored_after(&plan.cluster_id, cluster)) {
+    if cluster.is_some_and(|cluster| !plan.cluster_id.is_restored_after(cluster)) {
         return Err(ApiError::new(ErrorKind::WrongCluster, "it belongs to a cluster that was restored later"));
     }
     if !own.upload.as_ref().is_some_and(|upload| plan.names(own.id, upload)) {
@@ -123,7 +119,7 @@ pub(crate) fn check_movable(data: &Path) -> Result<()> {
 }
 
 /// Durably records a switch away from the cluster `from`. The caller must then restart the replica. Blocks.
-pub(crate) fn begin(data: &Path, from: Option<String>, plan: Option<RestorePlan>) -> Result<()> {
+pub(crate) fn begin(data: &Path, from: Option<ClusterId>, plan: Option<RestorePlan>) -> Result<()> {
     if plan.is_some() {
         upload::check_intact(data)?;
     }

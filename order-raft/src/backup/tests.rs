@@ -60,7 +60,7 @@ impl Backup {
         let checkpoint = SnapshotDir { path: directory.path().join("checkpoint") };
         db.checkpoint(&checkpoint.path).unwrap();
         fs::create_dir(directory.path().join("data")).unwrap();
-        let manifest = describe(&checkpoint, "old", 3).unwrap();
+        let manifest = describe(&checkpoint, &"old".parse().unwrap(), 3).unwrap();
         Self { directory, manifest, checkpoint, rows: without_position(&db) }
     }
 
@@ -79,7 +79,7 @@ impl Backup {
     fn begin_switch(&self, from: Option<&str>) -> RestorePlan {
         upload::receive(&self.data(), Reader::open(&self.bytes(&self.manifest)[..]).unwrap()).unwrap();
         let plan = plan("restored-2", &upload::stored(&self.data()).unwrap());
-        switch::begin(&self.data(), from.map(Into::into), Some(plan.clone())).unwrap();
+        switch::begin(&self.data(), from.map(|id| id.parse().unwrap()), Some(plan.clone())).unwrap();
         plan
     }
 }
@@ -94,7 +94,7 @@ fn plan(cluster: &str, upload: &Upload) -> RestorePlan {
     };
     let members = vec![member(1, upload.incarnation), member(2, 22)];
     RestorePlan {
-        cluster_id: cluster.into(),
+        cluster_id: cluster.parse().unwrap(),
         backup: upload.backup.clone(),
         last_basket: LAST_BASKET,
         members,
@@ -161,8 +161,16 @@ fn a_replica_switches_only_with_consent_and_with_its_own_upload() {
         ("a replacement without consent", Some("old"), None, None, None, "p1:1", Err(WrongCluster)),
         ("a retried replacement", None, None, None, Some("old"), "p1:1", Ok(false)),
     ] {
-        let view = RestoreView { id: 1, cluster_id: cluster.map(Into::into), upload: upload.cloned(), switched: None };
-        let request = SwitchRequest { plan: planned.map(|id| plan(id, &own)), discard_orders: consent.map(Into::into) };
+        let view = RestoreView {
+            id: 1,
+            cluster_id: cluster.map(|id| id.parse().unwrap()),
+            upload: upload.cloned(),
+            switched: None,
+        };
+        let request = SwitchRequest {
+            plan: planned.map(|id| plan(id, &own)),
+            discard_orders: consent.map(|id| id.parse().unwrap()),
+        };
         assert_eq!(switch::check(&view, peers, &request).map_err(|error| error.kind), expected, "{what}");
     }
 }
@@ -227,7 +235,7 @@ fn a_replica_does_not_stop_for_an_upload_that_has_become_corrupt() {
     let plan = plan("restored-2", &upload::stored(&root).unwrap());
     let table = names_in(&upload::state(&root)).into_iter().find(|name| name.ends_with(".sst")).unwrap();
     fs::write(upload::state(&root).join(table), "short").unwrap();
-    let error = switch::begin(&root, Some("old".into()), Some(plan)).unwrap_err();
+    let error = switch::begin(&root, Some("old".parse().unwrap()), Some(plan)).unwrap_err();
     assert_eq!((error.to_string().as_str(), names_in(&root).len()), ("its upload has become corrupt", 0));
 }
 
@@ -257,7 +265,7 @@ fn an_empty_replica_that_joins_a_cluster_before_its_restart_does_not_switch() {
     let backup = Backup::take();
     let mut identity = Identity::establish(&backup.data(), 1, None).unwrap();
     backup.begin_switch(None);
-    identity.join(&backup.data(), "from-init".into()).unwrap();
+    identity.join(&backup.data(), "from-init".parse().unwrap()).unwrap();
     switch::finish(&backup.data(), 1).unwrap();
     assert_eq!((Identity::peek(&backup.data()), switch::last(&backup.data())), (Some(identity), None));
 }
@@ -321,7 +329,7 @@ fn a_backup_of_a_file_that_was_already_corrupt_outside_the_orders_is_refused() {
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
     fs::write(largest, bytes).unwrap();
-    let archive = backup.bytes(&describe(&backup.checkpoint, "old", 3).unwrap());
+    let archive = backup.bytes(&describe(&backup.checkpoint, &"old".parse().unwrap(), 3).unwrap());
     let error = upload::receive(&backup.data(), Reader::open(&archive[..]).unwrap()).unwrap_err();
     assert!(format!("{error:#}").contains("the checkpoint"), "{error:#}");
     assert!(upload::stored(&backup.data()).is_none());

@@ -411,8 +411,9 @@ mod tests {
             };
             tokio::spawn(task.run(links, CancellationToken::new()));
             let accept = async move |request: Request| {
-                let (response, link) =
-                    Hello::<CatalogHello>::of(&request, Identity::Replica(1), "c").unwrap().accept("c");
+                let (response, link) = Hello::<CatalogHello>::of(&request, Identity::Replica(1), &"c".parse().unwrap())
+                    .unwrap()
+                    .accept(&"c".parse().unwrap());
                 holder.connect(1, link).unwrap();
                 response
             };
@@ -421,7 +422,8 @@ mod tests {
             let routes = Router::new().route(CatalogHello::PATH, get(accept));
             tokio::spawn(serve(listener, routes, HttpLimits::default(), CancellationToken::new()));
             let mut dialer = Dialer::new(Connector::default(), Identity::Catalog, Identity::Replica(1), address);
-            let mut catalog = Self(dialer.dial(CatalogHello { incarnation: 1 }, Some("c")).await.unwrap());
+            let mut catalog =
+                Self(dialer.dial(CatalogHello { incarnation: 1 }, Some(&"c".parse().unwrap())).await.unwrap());
             let question = catalog.receive().await;
             assert!(matches!(question, ReplicaToCatalog::Batch { batch, .. } if batch == PublishBatch::empty()));
             (catalog, gate)

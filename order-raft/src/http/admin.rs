@@ -8,7 +8,7 @@ use axum::{
     routing::post,
 };
 use bazaar_protocol::{
-    ErrorKind,
+    ClusterId, ErrorKind,
     api::{
         BootstrapStep, BootstrapView, Data, DigestView, InitialMember, MemberChange, Members,
         admin::{Finding, Inventory, InventoryStock, Transfer},
@@ -83,7 +83,7 @@ pub fn routes(replica: Arc<Replica>, restorer: &Arc<Restorer>, tls: &Tls, auth: 
     let replicas = tls.only(|who| matches!(who, Identity::Replica(_)), replicas);
     let routes = changes.merge(dashboard).merge(operator).merge(replicas).with_state(Arc::clone(&replica));
     let routes = routes.merge(backup::state_route(Some(backup::Source::of(&replica)), tls).into());
-    let cluster_id = replica.view.cluster_id().to_owned();
+    let cluster_id = replica.view.cluster_id().clone();
     let routes = routes.merge(restorer.routes(move || Some(cluster_id.clone()), tls, auth).into());
     let routes = routes.merge(health_routes(Arc::clone(&replica)));
     let routes = routes.merge(liveness_and_metrics(move || gauges::update(&replica)));
@@ -131,7 +131,7 @@ async fn raft(State(replica): Shared) -> Result<Outline<Data<RaftView>>, ApiFail
     }
     let view = RaftView {
         id: replica.view.id(),
-        cluster_id: replica.view.cluster_id().to_owned(),
+        cluster_id: replica.view.cluster_id().clone(),
         role: status.role,
         term: status.term,
         vote: VoteView { candidate: metrics.vote.leader_id.voted_for.replica, committed: metrics.vote.committed },
@@ -398,7 +398,7 @@ async fn rejoin(
 async fn bootstrap_view(State(replica): Shared) -> JsonResponse<Data<BootstrapView>> {
     let id = replica.view.id();
     let incarnation = replica.view.raft_id().incarnation;
-    let cluster_id = Some(replica.view.cluster_id().to_owned());
+    let cluster_id = Some(replica.view.cluster_id().clone());
     JsonResponse(Data {
         data: BootstrapView {
             id,
@@ -416,8 +416,16 @@ async fn bootstrap_view(State(replica): Shared) -> JsonResponse<Data<BootstrapVi
 #[serde(tag = "step", rename_all = "lowercase")]
 #[expect(dead_code, reason = "only a schema")]
 enum BootstrapRequest {
-    Prepare { cluster_id: String, members: Vec<InitialMember> },
-    Begin { cluster_id: String, members: Vec<InitialMember> },
+    Prepare {
+        #[schema(value_type = String)]
+        cluster_id: ClusterId,
+        members: Vec<InitialMember>,
+    },
+    Begin {
+        #[schema(value_type = String)]
+        cluster_id: ClusterId,
+        members: Vec<InitialMember>,
+    },
 }
 
 /// One step of the bootstrap of a cluster (`bazaar init`)
@@ -438,7 +446,7 @@ async fn bootstrap_step(
     Json(step): Json<BootstrapStep, { joining::BOOTSTRAP_BODY_BYTES_MAX }>,
 ) -> Result<JsonResponse<Data<BootstrapView>>, ApiFailure> {
     let (BootstrapStep::Prepare(plan) | BootstrapStep::Begin(plan)) = step;
-    if plan.cluster_id != replica.view.cluster_id() {
+    if plan.cluster_id != *replica.view.cluster_id() {
         let text = format!("replica {} belongs to cluster {}", replica.view.id(), replica.view.cluster_id());
         return Err(ApiFailure::new(ErrorKind::WrongCluster, text));
     }

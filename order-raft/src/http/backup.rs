@@ -15,7 +15,7 @@ use axum::{
     response::{IntoResponse, Response},
     routing::post,
 };
-use bazaar_protocol::{ErrorKind, ReplicaId};
+use bazaar_protocol::{ClusterId, ErrorKind, ReplicaId};
 use bazaar_runtime::{
     ApiFailure, Json, Tls,
     backup::{Archive, MEDIA_TYPE},
@@ -52,14 +52,14 @@ type Chunk = io::Result<Bytes>;
 #[derive(Clone)]
 pub(crate) struct Source {
     pub(crate) state: Arc<state_machine::ReplicatedState>,
-    pub(crate) cluster_id: String,
+    pub(crate) cluster_id: ClusterId,
     pub(crate) replica: ReplicaId,
 }
 
 impl Source {
     /// The state of the running replica to which `admin` belongs.
     pub(super) fn of(replica: &Replica) -> Self {
-        let cluster_id = replica.view.cluster_id().to_owned();
+        let cluster_id = replica.view.cluster_id().clone();
         Self { state: Arc::clone(&replica.state), cluster_id, replica: replica.view.id() }
     }
 }

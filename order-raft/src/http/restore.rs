@@ -11,7 +11,7 @@ use axum::{
     routing::{get, post},
 };
 use bazaar_protocol::{
-    ErrorKind,
+    ClusterId, ErrorKind,
     api::{
         Data,
         restore::{RESTORE_PATH, RestoreView, SwitchRequest, UPLOAD_PATH, UploadQuery},
@@ -70,7 +70,7 @@ impl Restorer {
     /// replica has now.
     pub(crate) fn routes(
         self: &Arc<Self>,
-        cluster: impl Fn() -> Option<String> + Send + Sync + 'static,
+        cluster: impl Fn() -> Option<ClusterId> + Send + Sync + 'static,
         tls: &Tls,
         auth: &Auth,
     ) -> Router {
@@ -99,7 +99,7 @@ impl Restorer {
 #[derive(Clone)]
 struct Shared {
     restorer: Arc<Restorer>,
-    cluster: Arc<dyn Fn() -> Option<String> + Send + Sync>,
+    cluster: Arc<dyn Fn() -> Option<ClusterId> + Send + Sync>,
 }
 
 impl Shared {
@@ -127,7 +127,7 @@ async fn receive_upload(
     body: Body,
 ) -> Result<JsonResponse<Data<RestoreView>>, ApiFailure> {
     requester.log("receive a backup for a restore");
-    switch::check_consent((shared.cluster)().as_deref(), query.discard_orders.as_deref())?;
+    switch::check_consent((shared.cluster)().as_ref(), query.discard_orders.as_ref())?;
     let permit = shared.restorer.claim()?;
     let data = shared.restorer.data.clone();
     let restorer = Arc::clone(&shared.restorer);

@@ -9,7 +9,7 @@ use axum::{
     routing::get,
 };
 use bazaar_protocol::{
-    ApiError, Attempt, CommitStatus, ErrorKind,
+    ApiError, Attempt, ClusterId, CommitStatus, ErrorKind,
     api::{
         BatchResult, Data, Health, OrderPage, OrderView, Role, TradeBatchBody, TradeBody, TradeReceipt,
         cluster_number::is_own, headers, schemas::order_example, trade_result,
@@ -201,7 +201,7 @@ async fn serve_trades(replica: &Arc<Replica>, request: Request) -> Result<Respon
 /// Checks a trade that requires a stock version. `named` is the cluster that the client sent with the version. After a
 /// restore, a version from the old cluster can refer to a different price, so the trade is rejected unless the version
 /// is known to be from this cluster.
-fn check_versions(replica: &Replica, named: Option<&str>) -> Result<(), ApiError> {
+fn check_versions(replica: &Replica, named: Option<&ClusterId>) -> Result<(), ApiError> {
     let own = replica.view.cluster_id();
     if is_own(named, Some(own)) {
         return Ok(());
@@ -218,7 +218,7 @@ async fn submit_json(replica: &Arc<Replica>, request_headers: &HeaderMap, body: 
         reject_if_match(request_headers)?;
         let TradeBatchBody { orders } = parse_object(body)?;
         if orders.iter().any(|trade| trade.stock_version.is_some()) {
-            check_versions(replica, named_cluster(request_headers)?.as_deref())?;
+            check_versions(replica, named_cluster(request_headers)?.as_ref())?;
         }
         let submitted =
             submit(&replica.node, orders.into_iter().map(|body| Operation::Trade(body.into())).collect()).await?;
@@ -229,7 +229,7 @@ async fn submit_json(replica: &Arc<Replica>, request_headers: &HeaderMap, body: 
     let trade: TradeBody = parse_object(body)?;
     let version = required_version(request_headers)?;
     if let Some(version) = &version {
-        check_versions(replica, version.cluster.as_deref())?;
+        check_versions(replica, version.cluster.as_ref())?;
     }
     let version = version.map(|version| version.number);
     let key = key.ok_or_else(|| ApiFailure::invalid("send an Idempotency-Key header with the trade"))?;

@@ -57,7 +57,7 @@ fn numbers(page: &Value, field: &str) -> Vec<u64> {
 async fn link(cluster: &Cluster, from: Identity) -> Link<ToReplica, Extensible<StatusReport>> {
     let address = cluster.config.replica(LEADER).unwrap().service.to_string();
     let mut dialer = Dialer::new(Connector::default(), from, Identity::Replica(LEADER), address);
-    dialer.dial(ClientHello { wants_status: false }, Some(CLUSTER)).await.unwrap()
+    dialer.dial(ClientHello { wants_status: false }, Some(&CLUSTER.parse().unwrap())).await.unwrap()
 }
 
 #[tokio::test]
@@ -165,7 +165,7 @@ async fn a_state_of_many_chunks_arrives_whole_as_a_backup_and_for_a_repair() {
     assert!(has_all_rows(unpacked.path()));
 
     let corrupt = tempfile::tempdir().unwrap();
-    let request = StateRequest { cluster_id: CLUSTER.into(), through: 0, bytes_max: u64::MAX };
+    let request = StateRequest { cluster_id: CLUSTER.parse().unwrap(), through: 0, bytes_max: u64::MAX };
     in_time(replacement::obtain(corrupt.path(), 1, &cluster.config, &caller, &request)).await.unwrap();
     assert!(has_all_rows(&corrupt.path().join(REPLACEMENT_DIRECTORY)));
 }
@@ -268,7 +268,7 @@ async fn a_repair_gets_no_state_of_another_cluster_and_none_that_ends_before_its
     let cluster = Cluster::start(0).await;
     let applied = cluster.state.applied_index();
     let ask = |cluster_id: &str, through| {
-        let request = StateRequest { cluster_id: cluster_id.into(), through, bytes_max: u64::MAX };
+        let request = StateRequest { cluster_id: cluster_id.parse().unwrap(), through, bytes_max: u64::MAX };
         Caller::new().post(url(&cluster, replacement::STATE_PATH)).json(&request)
     };
     refused(ask("other", applied), ErrorKind::WrongCluster, &format!("it belongs to cluster {CLUSTER}")).await;

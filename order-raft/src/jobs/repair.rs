@@ -89,7 +89,7 @@ impl RepairTrigger {
         free_copy_directory(&self.data)?;
         if part == Part::State {
             let request = StateRequest {
-                cluster_id: self.view.cluster_id().to_owned(),
+                cluster_id: self.view.cluster_id().clone(),
                 through: index_of(self.log.bounds().purged),
                 // The log grows meanwhile, and a full disk would stop a working replica.
                 bytes_max: free_bytes(&self.data) / 2,

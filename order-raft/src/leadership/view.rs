@@ -12,7 +12,7 @@ use std::{
 };
 
 use bazaar_protocol::{
-    ReplicaId,
+    ClusterId, ReplicaId,
     api::{MemberView, Members, ReplicaProblem, Role, ServiceAddress},
     config::ClusterConfig,
 };
@@ -67,7 +67,7 @@ impl ClusterView {
         self.peers.own
     }
 
-    pub fn cluster_id(&self) -> &str {
+    pub fn cluster_id(&self) -> &ClusterId {
         &self.peers.cluster
     }
 

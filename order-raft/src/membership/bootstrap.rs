@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, io};
 
 use bazaar_protocol::{
-    ApiError, ErrorKind,
+    ApiError, ClusterId, ErrorKind,
     api::{BootstrapPlan, BootstrapStep, BootstrapView, InitialMember},
     config::ClusterConfig,
 };
@@ -32,7 +32,7 @@ pub enum Action {
     /// Durably record this plan.
     Prepare(BootstrapPlan),
     /// Durably join this cluster, and start.
-    Begin(String),
+    Begin(ClusterId),
 }
 
 /// Decides what a replica must do for a step of `bazaar init`, or rejects the step. A plan that names an earlier data
@@ -150,7 +150,7 @@ mod tests {
             peers: format!("p{id}:1"),
             admin: format!("a{id}:1"),
         };
-        BootstrapPlan { cluster_id: cluster.into(), members: (1..).zip(incarnations).map(member).collect() }
+        BootstrapPlan { cluster_id: cluster.parse().unwrap(), members: (1..).zip(incarnations).map(member).collect() }
     }
 
     fn replica_2(directory: &tempfile::TempDir) -> Identity {
@@ -179,7 +179,7 @@ mod tests {
         for step in [BootstrapStep::Prepare(other.clone()), BootstrapStep::Begin(other)] {
             assert_eq!(check_step(&identity, &step), conflict("agreed to bootstrap with a different plan"));
         }
-        assert_eq!(check_step(&identity, &begin).unwrap(), Action::Begin("c".into()));
+        assert_eq!(check_step(&identity, &begin).unwrap(), Action::Begin("c".parse().unwrap()));
     }
 
     #[test]
@@ -198,7 +198,7 @@ mod tests {
         let mut identity = replica_2(&directory);
         let own = plan("c", [11, identity.incarnation, 13]);
         identity.prepare(directory.path(), own.clone()).unwrap();
-        identity.join(directory.path(), "c".into()).unwrap();
+        identity.join(directory.path(), "c".parse().unwrap()).unwrap();
         assert_eq!(check_step(&identity, &BootstrapStep::Begin(own)).unwrap(), Action::Nothing);
         let other = BootstrapStep::Prepare(plan("d", [11, identity.incarnation, 13]));
         assert_eq!(
@@ -217,13 +217,13 @@ mod tests {
         let mut identity = replica_2(&directory);
         let own = plan("c", [11, identity.incarnation, 13]);
         identity.prepare(directory.path(), own).unwrap();
-        identity.join(directory.path(), "c".into()).unwrap();
+        identity.join(directory.path(), "c".parse().unwrap()).unwrap();
         let members = first_members(&identity, &config).unwrap();
         assert_eq!(members.keys().map(|id| id.incarnation).collect::<Vec<_>>(), [11, identity.incarnation, 13]);
         assert_eq!(members[&identity.raft_id()].peers, "p2:1");
 
         // The replica agreed to a plan, but joined another cluster before it was carried out.
-        identity.join(directory.path(), "d".into()).unwrap();
+        identity.join(directory.path(), "d".parse().unwrap()).unwrap();
         assert_eq!(first_members(&identity, &config), None);
     }
 }

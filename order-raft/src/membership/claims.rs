@@ -9,7 +9,7 @@ use std::{
 };
 
 use axum::extract::Request;
-use bazaar_protocol::{ReplicaId, api::is_restored_after, internal::ClientHello};
+use bazaar_protocol::{ClusterId, ReplicaId, internal::ClientHello};
 use bazaar_runtime::{link::Hello, security::tls::Identity};
 use parking_lot::Mutex;
 
@@ -21,7 +21,7 @@ const FORGET_AFTER: Duration = Duration::from_secs(3);
 #[derive(Debug)]
 struct Call {
     /// The cluster that the process claimed.
-    cluster: Option<String>,
+    cluster: Option<ClusterId>,
     at: Instant,
 }
 
@@ -57,12 +57,12 @@ impl ClusterClaims {
     }
 
     /// The cluster that a process of this kind has claimed within the last few seconds, if any.
-    pub(crate) fn expected_by(&self, claimant: Claimant) -> Option<String> {
+    pub(crate) fn expected_by(&self, claimant: Claimant) -> Option<ClusterId> {
         self.0.lock().get(&claimant).filter(|call| call.at.elapsed() < FORGET_AFTER)?.cluster.clone()
     }
 
     /// The cluster recently claimed by the catalog, or else by a frontend.
-    pub(crate) fn expected(&self) -> Option<String> {
+    pub(crate) fn expected(&self) -> Option<ClusterId> {
         self.expected_by(Claimant::Catalog).or_else(|| self.expected_by(Claimant::Frontend))
     }
 }
@@ -70,7 +70,7 @@ impl ClusterClaims {
 /// The cluster that a running replica belongs to.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct OwnCluster<'a> {
-    pub(crate) id: &'a str,
+    pub(crate) id: &'a ClusterId,
     /// Whether it has no stocks.
     pub(crate) is_empty: bool,
     /// Whether a catalog of this cluster has connected to the replica.
@@ -81,12 +81,12 @@ impl OwnCluster<'_> {
     /// Whether this cluster has accidentally taken the place of the one that a catalog has `claimed`. That happens in
     /// two ways: an empty cluster was created while the catalog was down, or replicas were started from their old
     /// directories after a restore.
-    pub(crate) fn has_displaced(self, claimed: &str) -> bool {
+    pub(crate) fn has_displaced(self, claimed: &ClusterId) -> bool {
         // If this cluster has its own catalog, the other catalog merely has wrong addresses.
         if claimed == self.id || self.has_catalog {
             return false;
         }
-        self.is_empty || is_restored_after(claimed, self.id)
+        self.is_empty || claimed.is_restored_after(self.id)
     }
 }
 
@@ -96,17 +96,22 @@ mod tests {
 
     #[test]
     fn only_an_empty_or_superseded_cluster_yields_to_the_claim_of_a_catalog() {
-        let used = OwnCluster { id: "a", is_empty: false, has_catalog: false };
+        let used = OwnCluster { id: &"a".parse().unwrap(), is_empty: false, has_catalog: false };
         let empty = OwnCluster { is_empty: true, ..used };
         for (situation, own, claimed, yields) in [
             ("a first start", empty, "a", false),
             ("all disks were lost", empty, "b", true),
             ("a foreign catalog", used, "b", false),
             ("old directories after a restore", used, "restored-1", true),
-            ("a catalog from before the restore", OwnCluster { id: "restored-2", ..used }, "restored-1", false),
+            (
+                "a catalog from before the restore",
+                OwnCluster { id: &"restored-2".parse().unwrap(), ..used },
+                "restored-1",
+                false,
+            ),
             ("a foreign catalog beside its own", OwnCluster { has_catalog: true, ..used }, "restored-1", false),
         ] {
-            assert_eq!(own.has_displaced(claimed), yields, "{situation}");
+            assert_eq!(own.has_displaced(&claimed.parse().unwrap()), yields, "{situation}");
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::{fs, path::Path};
 
 use anyhow::{Context, Result, bail, ensure};
-use bazaar_protocol::{ReplicaId, api::BootstrapPlan};
+use bazaar_protocol::{ClusterId, ReplicaId, api::BootstrapPlan};
 use bazaar_runtime::storage::data_dir::write_durably;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -21,7 +21,7 @@ use crate::raft::{
 #[serde(deny_unknown_fields)]
 pub struct Identity {
     /// `None` until the replica has joined a cluster.
-    pub cluster_id: Option<String>,
+    pub cluster_id: Option<ClusterId>,
     pub replica_id: ReplicaId,
     /// Distinguishes this data directory from earlier ones of the same replica: see [`RaftId`].
     pub incarnation: u64,
@@ -43,7 +43,7 @@ impl Identity {
     /// In a new directory it creates an identity. With `bootstrap`, the replica is an initial member of that cluster.
     /// Otherwise it must wait to join one, and gets a new incarnation, because a replica with the same number may have
     /// voted before.
-    pub fn establish(data: &Path, replica_id: ReplicaId, bootstrap: Option<&str>) -> Result<Self> {
+    pub fn establish(data: &Path, replica_id: ReplicaId, bootstrap: Option<&ClusterId>) -> Result<Self> {
         let file = data.join(IDENTITY_FILE);
         let has_run = [LOG_DIRECTORY, SYNC_MARK_FILE, "state"].iter().any(|name| data.join(name).exists());
         let identity = match fs::read(&file) {
@@ -85,7 +85,7 @@ impl Identity {
             // A first start looks the same as a replaced disk. Only `--bootstrap` guarantees that this replica has
             // never voted; without it, the replica takes an id that no cluster knows (ADR 0008).
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Self {
-                cluster_id: bootstrap.map(str::to_owned),
+                cluster_id: bootstrap.cloned(),
                 replica_id,
                 incarnation: if bootstrap.is_some() { 0 } else { new_incarnation() },
                 starts: 1,
@@ -100,7 +100,7 @@ impl Identity {
     }
 
     /// Durably creates the identity of a replica that was restored from a backup and has a log.
-    pub fn create_restored(data: &Path, id: RaftId, cluster_id: String) -> Result<Self> {
+    pub fn create_restored(data: &Path, id: RaftId, cluster_id: ClusterId) -> Result<Self> {
         let cluster_id = Some(cluster_id);
         let identity = Self {
             cluster_id,
@@ -117,7 +117,7 @@ impl Identity {
 
     /// Durably creates a new identity for a replica whose corrupt log was set aside. It has a new incarnation, so the
     /// cluster must add it as a new member.
-    pub fn create_rejoining(data: &Path, replica_id: ReplicaId, cluster_id: String) -> Result<()> {
+    pub fn create_rejoining(data: &Path, replica_id: ReplicaId, cluster_id: ClusterId) -> Result<()> {
         let cluster_id = Some(cluster_id);
         let incarnation = new_incarnation();
         Self { cluster_id, replica_id, incarnation, starts: 0, has_log: false, bootstrap_plan: None, rejoins: true }
@@ -125,7 +125,7 @@ impl Identity {
     }
 
     /// Checks that this identity, read from the directory `data`, matches `--id` and `--bootstrap`.
-    fn check(&self, data: &Path, replica_id: ReplicaId, bootstrap: Option<&str>) -> Result<()> {
+    fn check(&self, data: &Path, replica_id: ReplicaId, bootstrap: Option<&ClusterId>) -> Result<()> {
         let data = data.display();
         if self.replica_id != replica_id {
             bail!(
@@ -161,7 +161,7 @@ impl Identity {
     }
 
     /// Durably records that this replica joined a cluster.
-    pub fn join(&mut self, data: &Path, cluster_id: String) -> Result<()> {
+    pub fn join(&mut self, data: &Path, cluster_id: ClusterId) -> Result<()> {
         self.change(data, |identity| identity.cluster_id = Some(cluster_id))
     }
 
@@ -218,7 +218,7 @@ mod tests {
     #[test]
     fn an_identity_survives_and_counts_its_starts() {
         let directory = tempfile::tempdir().unwrap();
-        let first = Identity::establish(directory.path(), 2, Some("c")).unwrap();
+        let first = Identity::establish(directory.path(), 2, Some(&"c".parse().unwrap())).unwrap();
         let second = Identity::establish(directory.path(), 2, None).unwrap();
         assert_eq!((first.starts, second.starts), (1, 2));
         assert_eq!((second.cluster_id.as_deref(), second.incarnation), (Some("c"), 0));
@@ -227,7 +227,7 @@ mod tests {
     #[test]
     fn a_flipped_bit_is_detected_here_or_by_comparing_the_logs_owner() {
         let directory = tempfile::tempdir().unwrap();
-        let intact = Identity::establish(directory.path(), 2, Some("c")).unwrap();
+        let intact = Identity::establish(directory.path(), 2, Some(&"c".parse().unwrap())).unwrap();
         let file = directory.path().join("identity.json");
         let bytes = fs::read(&file).unwrap();
         for (position, bit) in (0..bytes.len()).flat_map(|position| (0..8).map(move |bit| (position, bit))) {
@@ -246,7 +246,7 @@ mod tests {
     #[test]
     fn an_implausible_start_count_is_an_error() {
         let directory = tempfile::tempdir().unwrap();
-        let mut last = Identity::establish(directory.path(), 2, Some("c")).unwrap();
+        let mut last = Identity::establish(directory.path(), 2, Some(&"c".parse().unwrap())).unwrap();
         last.change(directory.path(), |identity| identity.starts = u64::MAX).unwrap();
         let refused = Identity::establish(directory.path(), 2, None).unwrap_err().to_string();
         assert!(refused.contains("identity.json is corrupt"), "{refused}");
@@ -257,7 +257,9 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         fs::create_dir(directory.path().join("raft")).unwrap();
         for bootstrap in [None, Some("c")] {
-            let refused = Identity::establish(directory.path(), 2, bootstrap).unwrap_err().to_string();
+            let refused = Identity::establish(directory.path(), 2, bootstrap.map(|id| id.parse().unwrap()).as_ref())
+                .unwrap_err()
+                .to_string();
             assert!(refused.contains("identity.json is missing"), "{refused}");
         }
     }
@@ -266,7 +268,7 @@ mod tests {
     fn a_replica_that_joined_a_cluster_stays_in_it() {
         let directory = tempfile::tempdir().unwrap();
         let mut joining = Identity::establish(directory.path(), 2, None).unwrap();
-        joining.join(directory.path(), "c".into()).unwrap();
+        joining.join(directory.path(), "c".parse().unwrap()).unwrap();
         let again = Identity::establish(directory.path(), 2, None).unwrap();
         assert_eq!((again.cluster_id.as_deref(), again.incarnation), (Some("c"), joining.incarnation));
     }
@@ -275,7 +277,7 @@ mod tests {
     fn a_change_that_cannot_be_written_has_no_effect() {
         let directory = tempfile::tempdir().unwrap();
         let mut waiting = Identity::establish(directory.path(), 2, None).unwrap();
-        let error = waiting.join(&directory.path().join("gone"), "c".into()).unwrap_err().to_string();
+        let error = waiting.join(&directory.path().join("gone"), "c".parse().unwrap()).unwrap_err().to_string();
         assert_eq!(error, format!("cannot write {}", directory.path().join("gone/identity.json").display()));
         assert_eq!(
             waiting,
@@ -286,14 +288,14 @@ mod tests {
     #[test]
     fn the_directory_of_another_replica_or_cluster_is_rejected() {
         let directory = tempfile::tempdir().unwrap();
-        Identity::establish(directory.path(), 2, Some("c")).unwrap();
+        Identity::establish(directory.path(), 2, Some(&"c".parse().unwrap())).unwrap();
         let replica = Identity::establish(directory.path(), 3, None).unwrap_err().to_string();
         assert!(replica.contains("replica 2, not of replica 3"), "{replica}");
-        let cluster = Identity::establish(directory.path(), 2, Some("d")).unwrap_err().to_string();
+        let cluster = Identity::establish(directory.path(), 2, Some(&"d".parse().unwrap())).unwrap_err().to_string();
         assert!(cluster.contains("belongs to cluster c"), "{cluster}");
         let waiting = tempfile::tempdir().unwrap();
         Identity::establish(waiting.path(), 2, None).unwrap();
-        let late = Identity::establish(waiting.path(), 2, Some("d")).unwrap_err().to_string();
+        let late = Identity::establish(waiting.path(), 2, Some(&"d".parse().unwrap())).unwrap_err().to_string();
         assert!(late.contains("is waiting to join a cluster"), "{late}");
         Identity::establish(waiting.path(), 2, None).expect("the mistake has changed nothing");
     }

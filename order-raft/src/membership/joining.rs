@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use bazaar_protocol::{
-    ErrorKind, ReplicaId,
+    ClusterId, ErrorKind, ReplicaId,
     config::ClusterConfig,
     internal::{JoinReply, JoinRequest, RejoinReply, RejoinRequest},
 };
@@ -23,13 +23,13 @@ const ASK_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) fn join_reply(
     id: ReplicaId,
     incarnation: u64,
-    own: Option<&str>,
+    own: Option<&ClusterId>,
     request: &JoinRequest,
 ) -> std::result::Result<JsonResponse<JoinReply>, ApiFailure> {
     if own == Some(&request.cluster_id) {
         return Ok(JsonResponse(JoinReply { id, incarnation }));
     }
-    let own = own.unwrap_or("none");
+    let own = own.map_or("none", |own| own);
     Err(ApiFailure::new(ErrorKind::WrongCluster, format!("replica {id} belongs to cluster {own}")))
 }
 

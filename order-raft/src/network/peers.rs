@@ -6,7 +6,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bazaar_protocol::config::{ClusterConfig, LeaseConfig, RaftTuning};
+use bazaar_protocol::{
+    ClusterId,
+    config::{ClusterConfig, LeaseConfig, RaftTuning},
+};
 use bazaar_runtime::{CallError, Clock, link::LinkSender};
 use bazaar_shop::codec::Extensible;
 use parking_lot::{Mutex, MutexGuard};
@@ -34,7 +37,7 @@ const SYNCS_PER_TIMEOUT: u32 = 6;
 #[derive(Debug)]
 pub struct Peers {
     pub(crate) own: RaftId,
-    pub(crate) cluster: String,
+    pub(crate) cluster: ClusterId,
     pub(crate) ports: ConfiguredPorts,
     /// One entry per Raft id that was ever a member. It stays small: replicas are rarely replaced.
     peers: Mutex<BTreeMap<RaftId, Arc<Peer>>>,
@@ -90,7 +93,7 @@ pub enum Liveness {
 impl Peers {
     /// Creates the record of the replica `own`, which belongs to the cluster with the id `cluster`. It starts with no
     /// peers.
-    pub fn new(own: RaftId, cluster: String, config: &ClusterConfig, clock: Clock) -> Arc<Self> {
+    pub fn new(own: RaftId, cluster: ClusterId, config: &ClusterConfig, clock: Clock) -> Arc<Self> {
         Arc::new(Self {
             own,
             cluster,

@@ -81,7 +81,7 @@ impl MemberChanges {
             self.change_members(MemberChange::Add { id, service, peers, admin }).await?;
             self.change_members(MemberChange::Promote { id }).await?;
         }
-        Ok(RejoinReply { cluster_id: self.view.cluster_id().to_owned() })
+        Ok(RejoinReply { cluster_id: self.view.cluster_id().clone() })
     }
 
     /// Runs one step and returns once it is committed. The step continues if the caller gives up.
@@ -171,7 +171,7 @@ impl MemberChanges {
     /// includes the incarnation from its reply. Fails if it refuses, or if another replica responds at that address.
     async fn invite(&self, replica: ReplicaId, member: &Member) -> Result<RaftId, ApiError> {
         let url = self.caller.url(&member.admin, "/admin/join");
-        let request = JoinRequest { cluster_id: self.view.cluster_id().to_owned() };
+        let request = JoinRequest { cluster_id: self.view.cluster_id().clone() };
         let reply: JoinReply = self.caller.post_json(&url, &request, JOIN_TIMEOUT).await.map_err(|error| {
             let why = match error {
                 CallError::Api(error) => error.message,

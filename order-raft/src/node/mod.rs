@@ -42,7 +42,7 @@ use std::{
 };
 
 use bazaar_protocol::{
-    ApiError, CommitStatus, ErrorKind,
+    ApiError, ClusterId, CommitStatus, ErrorKind,
     api::LOST_CLUSTER_HINT,
     internal::Submitted,
     query::{Query, QueryResult, TypedQuery},
@@ -127,7 +127,7 @@ impl Node {
     }
 
     /// Returns the id of the catalog's cluster if this cluster has taken its place accidentally, and so must not serve.
-    pub(crate) fn expected_cluster(&self) -> Option<String> {
+    pub(crate) fn expected_cluster(&self) -> Option<ClusterId> {
         let expected = self.claims.expected_by(Claimant::Catalog)?;
         let is_empty = self.state.stock_count() == 0;
         let own = OwnCluster { id: self.view.cluster_id(), is_empty, has_catalog: self.catalog.has_connected() };

@@ -8,7 +8,7 @@ use std::{
 };
 
 use bazaar_protocol::{
-    ApiError, ErrorKind,
+    ApiError, ClusterId, ErrorKind,
     api::{Data, Role},
 };
 use serde::{Deserialize, Serialize};
@@ -20,7 +20,8 @@ use super::{Node, READ_TIMEOUT};
 /// Everything that was acknowledged before the request is in the log of this cluster up to this index.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub(crate) struct ReadIndex {
-    cluster_id: String,
+    #[schema(value_type = String)]
+    cluster_id: ClusterId,
     index: u64,
     /// The index of the leader's last entry, which may not be committed yet.
     last: u64,
@@ -67,7 +68,7 @@ impl Node {
         let status = self.admit().map_err(|error| ApiError { outcome: None, ..error })?;
         match timeout(READ_TIMEOUT, self.confirm_leadership(status.term)).await {
             Ok(Some(index)) => Ok(ReadIndex {
-                cluster_id: self.view.cluster_id().to_owned(),
+                cluster_id: self.view.cluster_id().clone(),
                 index,
                 last: status.last_log_index.unwrap_or(index),
             }),
@@ -116,7 +117,7 @@ impl Node {
         let Some(leader) = leader else { return no_leader(self.view.why_no_leader()) };
         let url = self.caller.url(&leader.admin, "/admin/read-index");
         match self.caller.get_json::<Data<ReadIndex>>(&url, READ_TIMEOUT).await {
-            Ok(Data { data }) if data.cluster_id == self.view.cluster_id() => Ok(data),
+            Ok(Data { data }) if data.cluster_id == *self.view.cluster_id() => Ok(data),
             // Another cluster responded, so its index means nothing here. That happens after a restore, because the new
             // cluster reuses the old addresses.
             Ok(Data { data }) => {

@@ -38,7 +38,7 @@ impl Replica {
             } else {
                 self.catalog.status_as_follower()
             }),
-            cluster_id: Some(self.view.cluster_id().to_owned()),
+            cluster_id: Some(self.view.cluster_id().clone()),
             expected_cluster_id: self.node.expected_cluster(),
             uptime_ms: self.frontends.roster.uptime().as_millis() as u64,
             frontends: self.frontends.roster.list(now),

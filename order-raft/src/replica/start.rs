@@ -7,7 +7,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail};
-use bazaar_protocol::{api::is_restored_after, config::ClusterConfig, status::events::EventDetails};
+use bazaar_protocol::{ClusterId, config::ClusterConfig, status::events::EventDetails};
 use bazaar_runtime::{Caller, Clock, Tls, backup::overdue, storage::data_dir::CLUSTER_ID_FILE};
 use openraft::{Config, SnapshotPolicy, async_runtime::watch::WatchReceiver};
 use tokio::{
@@ -139,10 +139,10 @@ async fn start_raft(
 }
 
 /// Builds openraft's configuration from the `[raft]` settings, and disables what this crate implements itself.
-fn raft_config(config: &ClusterConfig, cluster_id: &str) -> Config {
+fn raft_config(config: &ClusterConfig, cluster_id: &ClusterId) -> Config {
     let tuning = &config.raft;
     Config {
-        cluster_name: cluster_id.to_owned(),
+        cluster_name: cluster_id.to_string(),
         heartbeat_interval: bazaar_protocol::config::RaftTuning::HEARTBEAT_MS,
         election_timeout_min: tuning.election_timeout_ms,
         election_timeout_max: tuning.election_timeout_max_ms(),
@@ -418,8 +418,9 @@ fn check_members_configured(
     // Two clusters on one host differ only in their ports. So all ports may change at once only if something else shows
     // that this is the right directory: `bazaar cluster` keeps the id of its first cluster beside it.
     let noted = std::fs::read_to_string(data.with_file_name(CLUSTER_ID_FILE));
-    let own = identity.cluster_id.as_deref().unwrap_or_default();
-    let members: Vec<String> = if noted.is_ok_and(|first| own == first.trim() || is_restored_after(own, first.trim())) {
+    let first: Option<ClusterId> = noted.ok().and_then(|text| text.trim().parse().ok());
+    let own = &peers.cluster;
+    let members: Vec<String> = if first.is_some_and(|first| *own == first || own.is_restored_after(&first)) {
         let position = state.summary().position;
         position.membership.nodes().map(|(id, stored)| peers.ports.apply(*id, stored).peers.clone()).collect()
     } else {

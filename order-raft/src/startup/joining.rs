@@ -155,10 +155,10 @@ async fn join(
         identity
             .join(&waiting.data, request.cluster_id.clone())
             .map_err(|error| ApiFailure::new(ErrorKind::Internal, format!("{error:#}")))?;
-        tracing::info!(cluster = request.cluster_id, "joined a cluster");
+        tracing::info!(cluster = %request.cluster_id, "joined a cluster");
         waiting.joined.cancel();
     }
-    join_reply(identity.replica_id, identity.incarnation, identity.cluster_id.as_deref(), &request)
+    join_reply(identity.replica_id, identity.incarnation, identity.cluster_id.as_ref(), &request)
 }
 
 /// Handles `GET /admin/bootstrap`: reports this replica's bootstrap progress to `bazaar init`.
@@ -181,7 +181,7 @@ async fn bootstrap_step(
         Action::Nothing => Ok(()),
         Action::Prepare(plan) => identity.prepare(&waiting.data, plan),
         Action::Begin(cluster_id) => {
-            tracing::info!(cluster = cluster_id, "starting a new cluster");
+            tracing::info!(cluster = %cluster_id, "starting a new cluster");
             identity.join(&waiting.data, cluster_id).inspect(|()| waiting.joined.cancel())
         }
     };

@@ -27,7 +27,7 @@ use axum::{
     routing::{any, get},
 };
 use bazaar_protocol::{
-    ErrorKind, ReplicaId,
+    ClusterId, ErrorKind, ReplicaId,
     api::{Data, Health, ReplicaProblem},
     config::ClusterConfig,
     internal::{RejoinReply, RejoinRequest},
@@ -156,7 +156,7 @@ impl Corrupt<'_> {
         let source =
             state.clone().zip(own_cluster.clone()).map(|(state, cluster_id)| Source { state, cluster_id, replica: id });
         // A restore needs consent for this data too. If its cluster is unreadable, make up an id that fits nothing else.
-        let consent_id = own_cluster.clone().unwrap_or_else(|| format!("unknown-{:x}", new_incarnation()));
+        let consent_id = own_cluster.clone().unwrap_or_else(|| ClusterId::unknown(new_incarnation()));
         let caller = self.tls.caller();
         let attempt = async || {
             let directory = free_copy_directory(data)?;
@@ -174,7 +174,7 @@ impl Corrupt<'_> {
 
     /// Repairs a corrupt state. Fetches another replica's state, or else rebuilds one from this replica's own files,
     /// and sets the corrupt one aside. The new state includes every entry that `log` has purged.
-    pub(crate) async fn replace_state(&self, fault: &Fault, cluster_id: &str, log: LogBounds) -> Result<()> {
+    pub(crate) async fn replace_state(&self, fault: &Fault, cluster_id: &ClusterId, log: LogBounds) -> Result<()> {
         let Self { id, data, .. } = *self;
         let caller = self.tls.caller();
         let through = index_of(log.purged);
@@ -202,7 +202,7 @@ impl Corrupt<'_> {
     async fn repeat(
         &self,
         fault: &Fault,
-        cluster_id: String,
+        cluster_id: ClusterId,
         offered: Option<Source>,
         mut attempt: impl AsyncFnMut() -> Result<()>,
     ) -> Result<()> {
@@ -266,7 +266,7 @@ impl Corrupt<'_> {
 
 /// The id of the cluster to which the directory `data` belongs, according to its identity file and its log. One
 /// readable source is enough. `None` if there is none, or if the two contradict each other.
-fn cluster_of(data: &Path) -> Option<String> {
+fn cluster_of(data: &Path) -> Option<ClusterId> {
     let by_identity = Identity::peek(data).and_then(|identity| identity.cluster_id);
     let by_log = LogStore::owner_in(&data.join(LOG_DIRECTORY)).map(|owner| owner.cluster_id);
     match (by_identity, by_log) {

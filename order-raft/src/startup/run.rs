@@ -6,7 +6,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail};
-use bazaar_protocol::{ReplicaId, config::ClusterConfig, status::events::EventDetails};
+use bazaar_protocol::{ClusterId, ReplicaId, config::ClusterConfig, status::events::EventDetails};
 use bazaar_runtime::{
     Auth, CommonArgs, HttpLimits, Tls, offload, process::start::restart_now,
     security::tls::Identity as ProcessIdentity, serve, storage::data_dir::DataDir, telemetry::metrics::DATA,
@@ -40,7 +40,7 @@ pub struct Options {
     /// The data directory.
     pub data: PathBuf,
     /// The name of the cluster to start; only for the first start.
-    pub bootstrap: Option<String>,
+    pub bootstrap: Option<ClusterId>,
     /// The other arguments of the process.
     pub common: CommonArgs,
 }
@@ -111,7 +111,7 @@ async fn run_until(
     let work = CancellationToken::new();
     let (replica, mut tasks) =
         start(config, data.path(), stores, &work, listeners.peers, &tls).await.inspect_err(stop_if_corrupt)?;
-    tracing::info!(id = replica.view.id(), cluster = replica.view.cluster_id(), "replica started");
+    tracing::info!(id = replica.view.id(), cluster = %replica.view.cluster_id(), "replica started");
     let serving = async {
         let service = service::routes(Arc::clone(&replica), &tls, listen.clone());
         let admin = admin::routes(Arc::clone(&replica), &restorer, &tls, &auth);
@@ -214,7 +214,7 @@ async fn open_log(
     stopper: &Arc<Stopper>,
 ) -> Result<Option<(Identity, LogStore)>> {
     let Corrupt { data, listeners, tls, auth, restorer, shutdown, .. } = *corrupt;
-    let mut identity = Identity::establish(data, options.id, options.bootstrap.as_deref())?;
+    let mut identity = Identity::establish(data, options.id, options.bootstrap.as_ref())?;
     if identity.cluster_id.is_none() {
         let joined = joining::wait(listeners, tls, auth, restorer, identity, data.to_owned(), shutdown).await?;
         let Some(joined) = joined else { return Ok(None) };
@@ -326,7 +326,7 @@ mod tests {
     async fn the_identity_names_a_log_only_after_that_log_has_its_owner() {
         let directory = tempfile::tempdir().unwrap();
         let data = directory.path();
-        let mut identity = Identity::establish(data, 1, Some("c")).unwrap();
+        let mut identity = Identity::establish(data, 1, Some(&"c".parse().unwrap())).unwrap();
         let open = || LogStore::open(&data.join(LOG_DIRECTORY), |_| {}).unwrap();
         let failed = open();
         failed.fail(Fault::corrupt("no write succeeds"));

@@ -161,7 +161,7 @@ impl StateDb {
         }
     }
 
-    pub(super) fn db(&self) -> &DB {
+    pub(crate) fn db(&self) -> &DB {
         self.db.as_ref().expect("open until it is dropped")
     }
 

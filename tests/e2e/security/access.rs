@@ -418,7 +418,7 @@ impl Table {
         self.routes += 1;
         for (certificate, connector) in self.connectors.clone() {
             let mut dialer = Dialer::new(connector, Identity::Replica(2), Identity::Replica(id), address.clone());
-            let is_served = match dialer.dial(hello, Some("test-cluster")).await {
+            let is_served = match dialer.dial(hello, Some(&"test-cluster".parse().unwrap())).await {
                 Ok(_) => true,
                 Err(CallError::Api(error)) if error.kind == ErrorKind::Forbidden => false,
                 Err(CallError::Api(error)) if error.kind == ErrorKind::MembershipConflict && id == JOINING => false,

@@ -174,7 +174,7 @@ fn manifest(contents: &Contents, index: u64) -> Manifest {
     });
     Manifest {
         format: FORMAT,
-        cluster_id: "bazaar-0123456789abcdef".into(),
+        cluster_id: "bazaar-0123456789abcdef".parse().unwrap(),
         replica: 2,
         term: 3,
         index,

@@ -90,7 +90,7 @@ pub(crate) fn catalog_message_seeds() -> Vec<Vec<u8>> {
         let length = u16::try_from(record.len()).expect("small");
         [&[kind][..], &length.to_be_bytes(), record].concat()
     };
-    let position = CopyOrigin { cluster_id: cluster_id(), applied: 7 };
+    let position = CopyOrigin { cluster_id: cluster_id().parse().unwrap(), applied: 7 };
     let mut sent = Vec::new();
     // No version follows the highest one, which must not crash the catalog.
     for (index, version) in [(7, 2), (10, u64::MAX)] {

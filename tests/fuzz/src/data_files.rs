@@ -112,10 +112,10 @@ pub(crate) fn data_file_seeds() -> Vec<Vec<u8>> {
         admin: admin.clone(),
     };
     let members = [1, REPLICA].map(member).to_vec();
-    let bootstrap_plan = Some(BootstrapPlan { cluster_id: cluster_id(), members });
+    let bootstrap_plan = Some(BootstrapPlan { cluster_id: cluster_id().parse().unwrap(), members });
     let joined = Identity {
         rejoins: false,
-        cluster_id: Some(cluster_id()),
+        cluster_id: Some(cluster_id().parse().unwrap()),
         replica_id: REPLICA,
         incarnation: 0xabcd,
         starts: 3,

@@ -5,7 +5,7 @@
 use std::{ops::Deref, sync::Arc, time::Duration};
 
 use anyhow::{Result, bail};
-use bazaar_protocol::{api::OrderView, limits::PAGE_ORDERS_MAX};
+use bazaar_protocol::{ClusterId, api::OrderView, limits::PAGE_ORDERS_MAX};
 use bazaar_runtime::{Caller, dns};
 use bazaar_shop::{AccountId, StockName};
 use futures::FutureExt;
@@ -129,7 +129,7 @@ impl Frontend {
     }
 
     /// Asks the frontend for its cluster id. Returns `None` if the request fails or the cluster has no leader.
-    pub async fn cluster_id(&self) -> Option<String> {
+    pub async fn cluster_id(&self) -> Option<ClusterId> {
         self.get_leader().await.ok()?.data.cluster_id
     }
 }

@@ -54,7 +54,7 @@ use std::{
 };
 
 use anyhow::{Result, bail, ensure};
-use bazaar_protocol::status::failover::UnixMs;
+use bazaar_protocol::{ClusterId, status::failover::UnixMs};
 use bazaar_runtime::process::open_files;
 use bazaar_shop::StockName;
 use indicatif::ProgressBar;
@@ -143,7 +143,7 @@ pub(crate) struct Load {
     clients: JoinSet<()>,
     /// The initial cluster id, if the frontend reported one. A different id at the end means that the cluster was
     /// replaced.
-    cluster_id: Option<String>,
+    cluster_id: Option<ClusterId>,
 }
 
 impl Load {

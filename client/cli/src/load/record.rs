@@ -11,7 +11,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail};
-use bazaar_protocol::api::OrderView;
+use bazaar_protocol::{ClusterId, api::OrderView};
 use bazaar_shop::{IdempotencyKey, Quantity, Side, StockName};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -59,7 +59,7 @@ struct SavedOrder<R> {
     #[serde(flatten)]
     record: R,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    cluster_id: Option<String>,
+    cluster_id: Option<ClusterId>,
 }
 
 /// A file to which clients append records. The file is not buffered, so a record survives if the process is killed
@@ -78,7 +78,7 @@ impl RecordFile {
     }
 
     /// Appends a record with a single write, so that concurrent clients and processes do not interleave their lines.
-    pub fn append(&self, record: &Record, cluster_id: Option<String>) -> std::io::Result<()> {
+    pub fn append(&self, record: &Record, cluster_id: Option<ClusterId>) -> std::io::Result<()> {
         let mut line = serde_json::to_vec(&SavedOrder { record, cluster_id })?;
         line.push(b'\n');
         self.file.lock().write_all(&line)
@@ -93,7 +93,7 @@ pub type Records = BTreeMap<u64, Record>;
 ///
 /// A killed client can leave an incomplete last line, which is ignored. Any other invalid line is an error, and so are
 /// two different records with the same order number.
-pub fn parse_records(text: &str) -> Result<(Records, Option<String>)> {
+pub fn parse_records(text: &str) -> Result<(Records, Option<ClusterId>)> {
     let mut records = Records::new();
     let mut cluster = None;
     let complete = text.rfind('\n').map_or("", |end| &text[..end]);
@@ -178,8 +178,8 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("records");
         let file = RecordFile::open(&path).unwrap();
-        file.append(&record(2), Some("c".into())).unwrap();
-        file.append(&record(1), Some("c".into())).unwrap();
+        file.append(&record(2), Some("c".parse().unwrap())).unwrap();
+        file.append(&record(1), Some("c".parse().unwrap())).unwrap();
         let mut text = std::fs::read_to_string(&path).unwrap();
         text.push_str("{\"number\":3,\"na");
         let (records, cluster) = parse_records(&text).unwrap();
@@ -194,7 +194,7 @@ mod tests {
         let lines = [(Some("c"), 1, 12), (None, 2, 13), (Some("restored-1"), 2, 99)];
         for (cluster, number, stock_version) in lines {
             let file = RecordFile::open(&path).unwrap();
-            file.append(&Record { stock_version, ..record(number) }, cluster.map(Into::into)).unwrap();
+            file.append(&Record { stock_version, ..record(number) }, cluster.map(|id| id.parse().unwrap())).unwrap();
         }
         let (records, cluster) = parse_records(&std::fs::read_to_string(&path).unwrap()).unwrap();
         assert_eq!(cluster.as_deref(), Some("restored-1"));
@@ -206,7 +206,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("records");
         for (cluster, number) in [(None, 1), (Some("c"), 2), (None, 3), (Some("c"), 4)] {
-            RecordFile::open(&path).unwrap().append(&record(number), cluster.map(Into::into)).unwrap();
+            RecordFile::open(&path).unwrap().append(&record(number), cluster.map(|id| id.parse().unwrap())).unwrap();
         }
         let (records, cluster) = parse_records(&std::fs::read_to_string(&path).unwrap()).unwrap();
         assert_eq!((records.len(), cluster.as_deref()), (4, Some("c")));

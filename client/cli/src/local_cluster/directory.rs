@@ -290,7 +290,7 @@ impl ClusterDirectory {
         if self.data_directories()?.iter().any(|directory| directory.join("raft").exists()) {
             return self.note_ready(1);
         }
-        self.write(&file, &format!("bazaar-{:016x}\n", rand::random::<u64>()))
+        self.write(&file, &format!("{}\n", bazaar_protocol::ClusterId::new(rand::random())))
     }
 
     /// The secret that unlocks the dashboard controls.

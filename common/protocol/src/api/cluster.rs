@@ -5,8 +5,8 @@ use std::{collections::BTreeMap, fmt};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::{RESTORED_CLUSTER, frontends, leases};
-use crate::ReplicaId;
+use super::{frontends, leases};
+use crate::{ClusterId, ReplicaId};
 
 /// The role of a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -58,10 +58,12 @@ pub struct Health {
     pub catalog: Option<leases::HolderStatus>,
     /// The cluster id. Order numbers, versions and log indexes are only comparable within one cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub cluster_id: Option<String>,
+    #[schema(value_type = Option<String>)]
+    pub cluster_id: Option<ClusterId>,
     /// Set if this replica is empty or outdated, and the catalog or a frontend expects another cluster at its address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub expected_cluster_id: Option<String>,
+    #[schema(value_type = Option<String>)]
+    pub expected_cluster_id: Option<ClusterId>,
     /// The addresses of the voting members that this replica knows. They may be newer than the configuration file.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub voters: Vec<ServiceAddress>,
@@ -289,7 +291,8 @@ pub struct InitialMember {
 #[serde(deny_unknown_fields)]
 pub struct BootstrapPlan {
     /// The cluster id.
-    pub cluster_id: String,
+    #[schema(value_type = String)]
+    pub cluster_id: ClusterId,
     /// The initial members.
     pub members: Vec<InitialMember>,
 }
@@ -321,21 +324,17 @@ pub struct BootstrapView {
     pub incarnation: u64,
     /// The id of its cluster, or null if it has not joined one.
     #[schema(required)]
-    pub cluster_id: Option<String>,
+    #[schema(value_type = Option<String>)]
+    pub cluster_id: Option<ClusterId>,
     /// The plan that the replica has stored, until the cluster starts.
     #[schema(required)]
     pub prepared: Option<BootstrapPlan>,
     /// A cluster that the catalog or a frontend expects at this replica's address. No new one is created meanwhile.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub expected_cluster_id: Option<String>,
+    #[schema(value_type = Option<String>)]
+    pub expected_cluster_id: Option<ClusterId>,
     /// Whether the catalog made contact in the last few seconds, and so reported which cluster it expects.
     pub hears_catalog: bool,
-}
-
-/// Whether an operator restored or recovered `cluster` after `other` was created.
-pub fn is_restored_after(cluster: &str, other: &str) -> bool {
-    // If both were restored, the ids are compared as text: the later restore sorts last.
-    cluster.starts_with(RESTORED_CLUSTER) && (!other.starts_with(RESTORED_CLUSTER) || cluster > other)
 }
 
 /// The hint for an operator whose replicas have lost the data of a cluster that the catalog or a frontend remembers.

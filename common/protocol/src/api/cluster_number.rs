@@ -1,11 +1,11 @@
 //! Order numbers and stock versions, with the cluster that issued them (ADR 0016).
 
-use std::{fmt, str::FromStr, sync::Arc};
+use std::{fmt, str::FromStr};
 
 use bazaar_shop::values::InvalidValue;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-use crate::api::RESTORED_CLUSTER;
+use crate::ClusterId;
 
 /// A sentinel that matches no stock version, because versions start at 1. If a client requires a version from another
 /// cluster, this one is sent in its place, so that the leader rejects the operation.
@@ -16,7 +16,7 @@ pub const NO_VERSION: u64 = 0;
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct ClusterNumber {
     pub number: u64,
-    pub cluster: Option<Arc<str>>,
+    pub cluster: Option<ClusterId>,
 }
 
 impl ClusterNumber {
@@ -29,16 +29,11 @@ impl ClusterNumber {
 /// Whether a client's order number or version can be assumed to come from the `current` cluster. `named` is the cluster
 /// that the client specified. If it specified none, this is true unless the cluster was restored, because the number
 /// could predate the restore.
-pub fn is_own(named: Option<&str>, current: Option<&str>) -> bool {
+pub fn is_own(named: Option<&ClusterId>, current: Option<&ClusterId>) -> bool {
     match named {
         Some(_) => named == current,
-        None => !current.is_some_and(|cluster| cluster.starts_with(RESTORED_CLUSTER)),
+        None => !current.is_some_and(ClusterId::is_restored),
     }
-}
-
-/// Whether `text` is a valid cluster id: non-empty visible ASCII, so that it is a valid header value.
-pub fn is_cluster_id(text: &str) -> bool {
-    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic())
 }
 
 impl FromStr for ClusterNumber {
@@ -50,9 +45,9 @@ impl FromStr for ClusterNumber {
             None => (text, None),
         };
         // Check the digits here, because `u64::parse` alone would also accept a leading '+'.
-        let is_valid = number.bytes().all(|byte| byte.is_ascii_digit()) && cluster.is_none_or(is_cluster_id);
-        match number.parse() {
-            Ok(number) if is_valid => Ok(Self { number, cluster: cluster.map(Arc::from) }),
+        let is_valid = number.bytes().all(|byte| byte.is_ascii_digit());
+        match (number.parse(), cluster.map(str::parse).transpose()) {
+            (Ok(number), Ok(cluster)) if is_valid => Ok(Self { number, cluster }),
             _ => Err(InvalidValue("expected a whole number, or NUMBER@CLUSTER".into())),
         }
     }

@@ -1,8 +1,6 @@
 //! `POST /admin/stocks`, which the catalog and the frontends both serve. This module parses the body, and turns the
 //! leader's decision into a result. The change goes through the order log like a trade.
 
-use std::sync::Arc;
-
 use bazaar_shop::{
     Cents, IdempotencyKey, Listing, ListingChange, Reference, Sellers, StockName,
     limits::STOCK_QUANTITY_MAX,
@@ -20,7 +18,7 @@ use super::{
     admin::{ListingAction as Action, ListingBody, ListingReceipt},
     cluster_number::{NO_VERSION, is_own},
 };
-use crate::{ApiError, ErrorKind};
+use crate::{ApiError, ClusterId, ErrorKind};
 
 /// The reasons why the leader rejects a change.
 pub const LISTING_ERRORS: [ErrorKind; 8] = [
@@ -37,7 +35,7 @@ pub const LISTING_ERRORS: [ErrorKind; 8] = [
 /// How a process reaches the order leader. The catalog and the frontend each have an implementation.
 pub trait Leader: Sync {
     /// Returns the id of the cluster that this process belongs to.
-    fn cluster(&self) -> impl Future<Output = Result<Arc<str>, ApiError>> + Send;
+    fn cluster(&self) -> impl Future<Output = Result<ClusterId, ApiError>> + Send;
 
     /// Sends a stock change to the leader and returns its decision.
     fn submit(&self, listing: Listing) -> impl Future<Output = Result<Decision, ApiError>> + Send;
@@ -250,7 +248,7 @@ pub struct Decided {
 /// A change can require a stock version, and `named` is the cluster that issued that version.
 /// After a restore, the same version can mean another state (ADR 0016). So a version from another cluster is replaced
 /// by [`NO_VERSION`], which makes the leader reject the change.
-pub async fn execute(leader: &impl Leader, listing: Listing, named: Option<&str>) -> Result<Decided, ApiError> {
+pub async fn execute(leader: &impl Leader, listing: Listing, named: Option<&ClusterId>) -> Result<Decided, ApiError> {
     let submit = async |listing: Listing| Ok(listing_response(listing.name, leader.submit(listing).await?));
     // Only an update that specifies a version (in `version` or in `since`) needs the cluster check.
     let ListingChange::Update(

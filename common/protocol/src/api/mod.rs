@@ -50,13 +50,9 @@ use bazaar_shop::{
 #[cfg(feature = "internal")]
 use crate::query::ReadOrder;
 use crate::{
-    Attempt, ErrorKind, ReplicaId,
+    Attempt, ClusterId, ErrorKind, ReplicaId,
     error::{ApiError, LineError},
 };
-
-/// The id prefix of a cluster restored from a backup. Such a cluster reissues the order numbers and versions that came
-/// after the backup, so their meaning can change.
-pub const RESTORED_CLUSTER: &str = "restored-";
 
 /// The response to a successful request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -155,7 +151,8 @@ pub struct LeaderView {
     pub quorum_ack_age_ms: Option<u64>,
     /// The cluster id.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub cluster_id: Option<String>,
+    #[cfg_attr(feature = "internal", schema(value_type = Option<String>))]
+    pub cluster_id: Option<ClusterId>,
 }
 
 /// The query of a lookup.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::InitialMember;
-use crate::{LogPosition, ReplicaId};
+use crate::{ClusterId, LogPosition, ReplicaId};
 
 /// The admin route that returns a [`RestoreView`], and takes a [`SwitchRequest`].
 pub const RESTORE_PATH: &str = "/admin/restore";
@@ -16,7 +16,7 @@ pub const UPLOAD_PATH: &str = "/admin/restore/backup";
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RestorePlan {
-    pub cluster_id: String,
+    pub cluster_id: ClusterId,
     /// The id of the backup, which is the hash of its manifest.
     pub backup: String,
     /// New baskets get higher ids than this.
@@ -49,7 +49,7 @@ pub struct Upload {
 #[serde(deny_unknown_fields)]
 pub struct UploadQuery {
     /// As in a [`SwitchRequest`], which would otherwise leave the upload unused.
-    pub discard_orders: Option<String>,
+    pub discard_orders: Option<ClusterId>,
 }
 
 /// Tells a replica to set its data aside and restart.
@@ -59,7 +59,7 @@ pub struct SwitchRequest {
     /// The cluster in which it starts. With `None`, it starts empty and waits to be replaced.
     pub plan: Option<RestorePlan>,
     /// The operator's consent. A replica that has data requires the id of its own cluster here.
-    pub discard_orders: Option<String>,
+    pub discard_orders: Option<ClusterId>,
 }
 
 /// What a replica has that matters to a restore.
@@ -67,7 +67,7 @@ pub struct SwitchRequest {
 pub struct RestoreView {
     pub id: ReplicaId,
     /// The cluster whose data it has, or `None` if it has no data.
-    pub cluster_id: Option<String>,
+    pub cluster_id: Option<ClusterId>,
     pub upload: Option<Upload>,
     /// The result of its last switch.
     pub switched: Option<Switched>,
@@ -84,7 +84,7 @@ pub struct Switched {
 /// The data that a replica had before a switch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetAside {
-    pub cluster_id: String,
+    pub cluster_id: ClusterId,
     /// The path on the replica's machine. `bazaar recover` can read this directory.
     pub directory: String,
     /// `None` if the data is too corrupt to count them.

@@ -8,7 +8,7 @@ use serde_json::Value;
 use utoipa::ToSchema;
 
 use crate::{
-    LogPosition, ReplicaId,
+    ClusterId, LogPosition, ReplicaId,
     api::{MemberView, Role},
 };
 
@@ -25,7 +25,8 @@ pub struct RaftView {
     pub problem: Option<String>,
     #[schema(value_type = u64, minimum = 1)]
     pub id: ReplicaId,
-    pub cluster_id: String,
+    #[schema(value_type = String)]
+    pub cluster_id: ClusterId,
     pub vote: VoteView,
     pub log: LogView,
     /// The last log entry that the newest snapshot covers.
@@ -278,7 +279,7 @@ pub struct EntryView {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoppedLog {
     /// `None`, like `replica` and `incarnation`, if the log has no owner yet.
-    pub cluster_id: Option<String>,
+    pub cluster_id: Option<ClusterId>,
     pub replica: Option<ReplicaId>,
     pub incarnation: Option<u64>,
     pub vote: Option<StoppedVote>,

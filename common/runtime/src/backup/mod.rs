@@ -30,7 +30,7 @@ use std::{
     path::Path,
 };
 
-use bazaar_protocol::{LogPosition, ReplicaId, api::cluster_number::is_cluster_id};
+use bazaar_protocol::{ClusterId, LogPosition, ReplicaId};
 use bazaar_shop::Timestamp;
 use serde::{Deserialize, Serialize};
 use tar::Header;
@@ -60,7 +60,7 @@ const READ_BYTES: usize = 256 * 1024;
 pub struct Manifest {
     /// Always [`FORMAT`].
     pub format: u32,
-    pub cluster_id: String,
+    pub cluster_id: ClusterId,
     /// The replica that wrote the backup.
     pub replica: ReplicaId,
     /// Term of the last applied log entry.
@@ -101,7 +101,7 @@ pub struct Verified {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Recovered {
     /// The old cluster. This and the next three fields are those of the backup's [`Manifest`].
-    pub cluster_id: String,
+    pub cluster_id: ClusterId,
     pub index: u64,
     pub orders: u64,
     pub digest: String,
@@ -415,8 +415,8 @@ fn parse_manifest(text: &[u8]) -> Result<Manifest, ArchiveError> {
     }
     let manifest: Manifest = serde_json::from_slice(text).map_err(|error| corrupt(&error))?;
     check_manifest(&manifest.files).map_err(|error| corrupt(&error))?;
-    if !is_cluster_id(&manifest.cluster_id) || !manifest.digest.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-        return Err(corrupt(&"the cluster id or the digest has invalid characters"));
+    if !manifest.digest.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        return Err(corrupt(&"the digest has invalid characters"));
     }
     Ok(manifest)
 }

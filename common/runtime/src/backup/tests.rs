@@ -57,7 +57,7 @@ fn manifest_of(contents: &Contents) -> Manifest {
     });
     Manifest {
         format: FORMAT,
-        cluster_id: "c".into(),
+        cluster_id: "c".parse().unwrap(),
         replica: 2,
         term: 3,
         index: 70,
@@ -119,8 +119,10 @@ fn no_escape_sequence_in_a_manifest_passes_or_reaches_the_error() {
     let intact = manifest_of(&Contents::new());
     let escape = || "x\x1b[2J".to_owned();
     let file = SnapshotFile { name: escape(), bytes: 0, crc32: 0 };
+    let mut with_id = serde_json::to_value(&intact).unwrap();
+    with_id["cluster_id"] = escape().into();
     for forged in [
-        start_with(&Manifest { cluster_id: escape(), ..intact.clone() }),
+        manifest_entries(with_id.to_string().as_bytes()).unwrap(),
         start_with(&Manifest { digest: escape(), ..intact.clone() }),
         start_with(&Manifest { files: vec![file], ..intact }),
         manifest_entries(br#"{"format": "\u001b[2J"}"#).unwrap(),

@@ -1,6 +1,6 @@
 //! Extractors for request bodies, query strings and idempotency keys, with size limits and timeouts.
 
-use std::{error::Error as _, sync::Arc, time::Duration};
+use std::{error::Error as _, time::Duration};
 
 use axum::{
     body::{Body, HttpBody},
@@ -9,8 +9,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use bazaar_protocol::{
-    ClusterNumber, ErrorKind, api::cluster_number::is_cluster_id, api::headers as names, error::explain_serde,
-    limits::BODY_BYTES_PER_SECOND_MIN,
+    ClusterId, ClusterNumber, ErrorKind, api::headers as names, error::explain_serde, limits::BODY_BYTES_PER_SECOND_MIN,
 };
 use bazaar_shop::IdempotencyKey;
 use bytes::Bytes;
@@ -183,17 +182,17 @@ pub fn has_key_header(headers: &HeaderMap) -> bool {
 
 /// Reads the `X-Cluster-Id` header, which identifies the cluster that issued the order numbers and versions in a
 /// message. Fails if the header is invalid or repeated.
-pub fn named_cluster(headers: &HeaderMap) -> Result<Option<Arc<str>>, ApiFailure> {
+pub fn named_cluster(headers: &HeaderMap) -> Result<Option<ClusterId>, ApiFailure> {
     let mut values = headers.get_all(const { HeaderName::from_static(names::CLUSTER_ID) }).iter();
     match (values.next().map(HeaderValue::to_str), values.next()) {
         (None, _) => Ok(None),
-        (Some(Ok(cluster)), None) if is_cluster_id(cluster) => Ok(Some(cluster.into())),
+        (Some(Ok(cluster)), None) if let Ok(cluster) = cluster.parse() => Ok(Some(cluster)),
         _ => Err(ApiFailure::invalid("X-Cluster-Id: expected a single value, copied from an earlier response")),
     }
 }
 
 /// Adds the `X-Cluster-Id` header, if the cluster is known.
-pub fn add_cluster_header(mut response: Response, cluster: Option<&str>) -> Response {
+pub fn add_cluster_header(mut response: Response, cluster: Option<&ClusterId>) -> Response {
     if let Some(cluster) = cluster.and_then(|cluster| HeaderValue::from_str(cluster).ok()) {
         response.headers_mut().insert(const { HeaderName::from_static(names::CLUSTER_ID) }, cluster);
     }

@@ -46,7 +46,7 @@ pub async fn change(
     // The catalog and the frontends both store the key under the name of the sender's token. So a client may send its
     // retry to either of them.
     let listing = Listing { key: key.scoped(sender.scope()), name: body.name, change, reference: body.reference };
-    let decided = execute(leader, listing, named.as_deref()).await;
+    let decided = execute(leader, listing, named.as_ref()).await;
     let is_replay = decided.as_ref().is_ok_and(|decided| decided.is_replay);
     let mut response = match decided.map_err(|error| error.undecided(attempt)).and_then(|decided| decided.result) {
         Ok(receipt) => JsonResponse(Data { data: receipt }).into_response(),

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use bazaar_protocol::internal::Protocol;
+use bazaar_protocol::{ClusterId, internal::Protocol};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -68,13 +68,13 @@ impl Dialer {
     pub async fn dial<P: Protocol>(
         &mut self,
         details: P,
-        cluster: Option<&str>,
+        cluster: Option<&ClusterId>,
     ) -> Result<Link<P::Up, P::Down>, CallError> {
         self.wait_for_turn().await;
         let hello = Hello {
             from: self.from,
             to: self.to,
-            cluster: cluster.map(str::to_owned),
+            cluster: cluster.cloned(),
             binary_version: bazaar_shop::version::NEWEST,
             details,
         };

@@ -6,11 +6,11 @@
 //! A process joins one cluster and then ignores the replicas of any other. Otherwise replicas that were started on
 //! empty disks could replace the real ones and resell what is already sold.
 
-use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
+use std::{collections::BTreeMap, net::SocketAddr};
 
 use bazaar_protocol::{
-    ApiError, ErrorKind, ReplicaId,
-    api::{LOST_CLUSTER_HINT, Role, ServiceAddress, is_restored_after},
+    ApiError, ClusterId, ErrorKind, ReplicaId,
+    api::{LOST_CLUSTER_HINT, Role, ServiceAddress},
     internal::StatusReport,
     status::events::{CheckResult, HealthCheck},
 };
@@ -27,7 +27,7 @@ struct Replica {
     is_voter: bool,
     /// The replica's cluster and its last report, or why its link failed. `None` until the first connection attempt
     /// finishes.
-    health: Option<Result<(Arc<str>, StatusReport), CallError>>,
+    health: Option<Result<(ClusterId, StatusReport), CallError>>,
 }
 
 /// The configured replicas, and those that were added to the cluster later.
@@ -36,13 +36,13 @@ pub struct Directory {
     replicas: BTreeMap<ReplicaId, Replica>,
     /// The cluster that this process has joined. Once set, it never changes, and all stored reports are from this
     /// cluster.
-    cluster: Option<Arc<str>>,
+    cluster: Option<ClusterId>,
 }
 
 impl Directory {
     /// Creates a directory of the configured replicas. If `cluster` is `None`, the process joins the cluster of the
     /// first replica that reports itself as a ready leader.
-    pub fn new(configured: impl IntoIterator<Item = ServiceAddress>, cluster: Option<Arc<str>>) -> Self {
+    pub fn new(configured: impl IntoIterator<Item = ServiceAddress>, cluster: Option<ClusterId>) -> Self {
         let replicas = configured.into_iter().map(|ServiceAddress { id, service }| {
             (id, Replica { address: service, is_configured: true, is_voter: true, health: None })
         });
@@ -50,7 +50,7 @@ impl Directory {
     }
 
     /// The cluster that this process has joined, if any.
-    pub fn cluster(&self) -> Option<&Arc<str>> {
+    pub fn cluster(&self) -> Option<&ClusterId> {
         self.cluster.as_ref()
     }
 
@@ -65,15 +65,15 @@ impl Directory {
     }
 
     /// Records the status reported by a replica of `cluster`.
-    pub fn reported(&mut self, id: ReplicaId, cluster: &Arc<str>, report: StatusReport) {
+    pub fn reported(&mut self, id: ReplicaId, cluster: &ClusterId, report: StatusReport) {
         let Some(replica) = self.replicas.get_mut(&id) else { return };
         // A replica confirms its cluster by reporting that it is a ready leader.
         let confirms = leads(&report);
-        replica.health = Some(Ok((Arc::clone(cluster), report)));
+        replica.health = Some(Ok((cluster.clone(), report)));
         // A process without a cluster joins that of the first ready leader, because only a leader proves that its
         // cluster has a quorum. Any other replica may be left over from an earlier cluster.
         if confirms && self.cluster.is_none() {
-            self.cluster = Some(Arc::clone(cluster));
+            self.cluster = Some(cluster.clone());
         }
         self.forget_other_clusters();
         self.follow_members(id);
@@ -199,16 +199,16 @@ impl Directory {
     ///
     /// Only an operator can restore a cluster. Any other new cluster may be an accident, such as empty disks or a
     /// forgotten directory, and would resell what is already sold.
-    pub fn successor(&self) -> Option<&str> {
-        let own = self.cluster.as_deref()?;
+    pub fn successor(&self) -> Option<&ClusterId> {
+        let own = self.cluster.as_ref()?;
         // Wait until our own cluster has no leader. Its leader needs a moment to notice that the quorum is gone, and a
         // process that restarted in that window would rejoin the old cluster.
-        self.other_cluster().filter(|cluster| is_restored_after(cluster, own) && self.leader().is_none())
+        self.other_cluster().filter(|cluster| cluster.is_restored_after(own) && self.leader().is_none())
     }
 
     /// Returns the id of another cluster if a majority of voters report that they belong to it.
-    fn other_cluster(&self) -> Option<&str> {
-        let clusters = || self.rejections().filter_map(|error| error.cluster_id.as_deref());
+    fn other_cluster(&self) -> Option<&ClusterId> {
+        let clusters = || self.rejections().filter_map(|error| error.cluster_id.as_ref());
         clusters().find(|cluster| clusters().filter(|other| other == cluster).count() > self.voters().count() / 2)
     }
 
@@ -330,11 +330,11 @@ mod tests {
     #[test]
     fn only_a_replica_that_confirms_it_counts_as_the_leader() {
         let mut directory = three();
-        directory.reported(3, &"a".into(), following(2, 5));
-        directory.reported(2, &"a".into(), StatusReport { ready: false, ..leading(2, 5) });
+        directory.reported(3, &"a".parse().unwrap(), following(2, 5));
+        directory.reported(2, &"a".parse().unwrap(), StatusReport { ready: false, ..leading(2, 5) });
         assert_eq!(leader(&directory), None);
         assert_eq!(directory.cluster(), None);
-        directory.reported(2, &"a".into(), leading(2, 5));
+        directory.reported(2, &"a".parse().unwrap(), leading(2, 5));
         assert_eq!(leader(&directory), Some(2));
         directory.failed(2, CallError::Refused);
         assert_eq!(leader(&directory), None, "a report ends with its link");
@@ -344,9 +344,9 @@ mod tests {
     fn a_higher_term_replaces_a_silent_leader() {
         for (old, new) in [(3, 1), (1, 3)] {
             let mut directory = three();
-            directory.reported(old, &"a".into(), leading(old, 5));
-            directory.reported(new, &"a".into(), leading(new, 6));
-            directory.reported(old, &"a".into(), leading(old, 5));
+            directory.reported(old, &"a".parse().unwrap(), leading(old, 5));
+            directory.reported(new, &"a".parse().unwrap(), leading(new, 6));
+            directory.reported(old, &"a".parse().unwrap(), leading(old, 5));
             assert_eq!(leader(&directory), Some(new));
         }
     }
@@ -355,15 +355,19 @@ mod tests {
     fn a_process_moves_only_to_a_restored_majority_and_only_when_its_own_leader_is_gone() {
         for (other, successor) in [("restored-b", Some("restored-b")), ("b", None), ("restored-0", None)] {
             let mut directory = three();
-            directory.reported(1, &other.into(), following(2, 9));
-            directory.reported(3, &"restored-a".into(), leading(3, 5));
-            directory.reported(2, &other.into(), StatusReport { voters: addresses(&[2, 7]), ..leading(2, 9) });
+            directory.reported(1, &other.parse().unwrap(), following(2, 9));
+            directory.reported(3, &"restored-a".parse().unwrap(), leading(3, 5));
+            directory.reported(
+                2,
+                &other.parse().unwrap(),
+                StatusReport { voters: addresses(&[2, 7]), ..leading(2, 9) },
+            );
             assert_eq!(directory.cluster().map(|cluster| &**cluster), Some("restored-a"));
             assert_eq!(leader(&directory), Some(3));
             assert_eq!(ids(&directory), [3, 2, 1]);
             assert_eq!(directory.successor(), None);
-            directory.reported(3, &"restored-a".into(), StatusReport { ready: false, ..leading(3, 5) });
-            assert_eq!(directory.successor(), successor);
+            directory.reported(3, &"restored-a".parse().unwrap(), StatusReport { ready: false, ..leading(3, 5) });
+            assert_eq!(directory.successor().map(|id| &**id), successor);
             assert_eq!(directory.persistent_problem().is_some(), successor.is_none());
             directory.failed(1, CallError::Refused);
             assert_eq!(directory.successor(), None, "one replica is not a majority");
@@ -374,11 +378,11 @@ mod tests {
     fn the_list_follows_the_members() {
         let mut directory = three();
         let voters = addresses(&[2, 4, 5]);
-        directory.reported(2, &"a".into(), StatusReport { voters: voters.clone(), ..following(4, 5) });
+        directory.reported(2, &"a".parse().unwrap(), StatusReport { voters: voters.clone(), ..following(4, 5) });
         assert_eq!(ids(&directory), [4, 3, 2, 1], "a follower adds only its leader");
-        directory.reported(4, &"a".into(), StatusReport { voters, ..leading(4, 5) });
+        directory.reported(4, &"a".parse().unwrap(), StatusReport { voters, ..leading(4, 5) });
         assert_eq!(ids(&directory), [5, 4, 3, 2, 1]);
-        directory.reported(4, &"a".into(), StatusReport { voters: addresses(&[2, 4]), ..leading(4, 5) });
+        directory.reported(4, &"a".parse().unwrap(), StatusReport { voters: addresses(&[2, 4]), ..leading(4, 5) });
         assert_eq!(ids(&directory), [4, 3, 2, 1]);
         directory.failed(4, CallError::Timeout);
         assert!(directory.why_no_leader().message.starts_with("1 of 2 replicas reachable, need 2"));
@@ -391,7 +395,7 @@ mod tests {
             directory.failed(id, CallError::Api(ApiError::new(ErrorKind::MembershipConflict, "not joined")));
         }
         assert!(directory.why_no_leader().message.contains("bazaar init"));
-        directory.reported(1, &"a".into(), following(3, 5));
+        directory.reported(1, &"a".parse().unwrap(), following(3, 5));
         directory.failed(2, CallError::Refused);
         directory.failed(3, CallError::Timeout);
         let error = directory.why_no_leader();
@@ -399,7 +403,7 @@ mod tests {
         let expected =
             "1 of 3 replicas reachable, need 2 (replica 2: connection refused, replica 3: timeout); try again";
         assert_eq!(error.message, expected);
-        directory.reported(2, &"a".into(), following(3, 5));
+        directory.reported(2, &"a".parse().unwrap(), following(3, 5));
         assert_eq!(directory.unreachable_leader()[0], (2, 3));
         assert!(directory.why_no_leader().message.starts_with("replica 3 leads, but this process cannot reach it"));
     }

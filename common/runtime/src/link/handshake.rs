@@ -1,18 +1,12 @@
 //! The link handshake: an HTTP upgrade whose header [`HELLO`] identifies both ends.
 
-use std::sync::Arc;
-
 use axum::{
     Extension,
     extract::Request,
     http::{HeaderValue, Method, StatusCode, Version, header},
     response::{IntoResponse, Response},
 };
-use bazaar_protocol::{
-    ApiError, ErrorKind,
-    api::{cluster_number::is_cluster_id, headers::CLUSTER_ID},
-    internal::Protocol,
-};
+use bazaar_protocol::{ApiError, ClusterId, ErrorKind, api::headers::CLUSTER_ID, internal::Protocol};
 use bazaar_shop::version::{self, ClusterVersion};
 use bytes::Bytes;
 use hyper_util::rt::TokioIo;
@@ -43,7 +37,7 @@ pub struct Hello<P> {
     pub from: Identity,
     pub to: Identity,
     /// `None` if the dialer has yet to learn its cluster.
-    pub cluster: Option<String>,
+    pub cluster: Option<ClusterId>,
     /// The newest cluster version that the dialer's binary supports.
     #[serde(default = "first_version")]
     pub binary_version: ClusterVersion,
@@ -60,10 +54,10 @@ impl<P: Protocol> Hello<P> {
     /// # Errors
     /// `invalid_request` if it is not an upgrade to this version of the protocol, `forbidden` if the certificate
     /// belongs to another process, `not_found` if it is meant for another process, and `wrong_cluster`.
-    pub fn of(request: &Request, own: Identity, cluster: &str) -> Result<Self, ApiError> {
+    pub fn of(request: &Request, own: Identity, cluster: &ClusterId) -> Result<Self, ApiError> {
         let hello = Self::of_any_cluster(request, own)?;
         // Log indexes, terms and versions of two clusters look alike, so nothing after the handshake would notice.
-        if let Some(wanted) = hello.cluster.as_deref().filter(|wanted| *wanted != cluster) {
+        if let Some(wanted) = hello.cluster.as_ref().filter(|wanted| *wanted != cluster) {
             return Err(wrong_cluster(own, cluster, wanted));
         }
         Ok(hello)
@@ -99,10 +93,7 @@ impl<P: Protocol> Hello<P> {
     /// Accepts the link, and returns it with the response that the HTTP handler must send. Messages start flowing once
     /// that response is sent. A link does not count against the listener's connection limit, so the caller must limit
     /// the number of links.
-    ///
-    /// # Panics
-    /// If `cluster` is not valid in a header.
-    pub fn accept(&self, cluster: &str) -> (Response, Link<P::Down, P::Up>) {
+    pub fn accept(&self, cluster: &ClusterId) -> (Response, Link<P::Down, P::Up>) {
         let (upgrade, mut upgraded) = mpsc::channel(1);
         let headers = [(header::CONNECTION, "upgrade"), (header::UPGRADE, PROTOCOL)];
         let mut response = (StatusCode::SWITCHING_PROTOCOLS, headers, Extension(Upgrade(upgrade))).into_response();
@@ -111,7 +102,7 @@ impl<P: Protocol> Hello<P> {
         response.headers_mut().insert(PADDING, value(&padding()));
         // While this replica is isolated, the link sends no first frame, so the dialer's handshake times out.
         let cut = Cut::between(self.from, self.to);
-        (response, Link::start(async move { upgraded.recv().await }, P::UP_BYTES_MAX, cluster.into(), None, cut))
+        (response, Link::start(async move { upgraded.recv().await }, P::UP_BYTES_MAX, cluster.clone(), None, cut))
     }
 
     /// Builds the upgrade request that carries this hello to `host`.
@@ -128,9 +119,9 @@ impl<P: Protocol> Hello<P> {
 }
 
 /// Builds the error for a `process` that belongs to cluster `found` instead of `wanted`.
-pub(super) fn wrong_cluster(process: Identity, found: &str, wanted: &str) -> ApiError {
+pub(super) fn wrong_cluster(process: Identity, found: &ClusterId, wanted: &ClusterId) -> ApiError {
     let message = format!("{process} belongs to cluster {found}, not to {wanted}");
-    ApiError { cluster_id: Some(found.into()), ..ApiError::new(ErrorKind::WrongCluster, message) }
+    ApiError { cluster_id: Some(found.clone()), ..ApiError::new(ErrorKind::WrongCluster, message) }
 }
 
 /// Returns a header value that fills a network packet, so that a handshake fails on a network that drops large packets.
@@ -142,11 +133,11 @@ fn padding() -> String {
 pub(super) async fn upgrade(
     connection: &mut Connection,
     request: Request<Bytes>,
-) -> Result<(Box<dyn Transport>, Arc<str>), CallError> {
+) -> Result<(Box<dyn Transport>, ClusterId), CallError> {
     let response = connection.send(request).await?;
     let status = response.status();
     let cluster = response.headers().get(CLUSTER_ID).and_then(|cluster| cluster.to_str().ok());
-    let cluster = cluster.filter(|cluster| is_cluster_id(cluster)).map(Arc::from);
+    let cluster = cluster.and_then(|cluster| cluster.parse().ok());
     // The listener has accepted the link only if it responds with status 101 and a valid cluster id.
     let Some(cluster) = cluster.filter(|_| status == StatusCode::SWITCHING_PROTOCOLS) else {
         return Err(CallError::of_response(status.as_u16(), &read_body(response.into_body(), ERROR_BYTES_MAX).await?));

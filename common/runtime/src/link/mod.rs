@@ -73,7 +73,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bazaar_protocol::internal::ReplyTo;
+use bazaar_protocol::{ClusterId, internal::ReplyTo};
 use bazaar_shop::codec;
 use bytes::{Buf, Bytes, BytesMut};
 use futures::future::Either;
@@ -176,7 +176,7 @@ pub struct LinkSender<Out> {
 /// The state that a link's senders share with the read, write and ping tasks.
 struct LinkCore {
     /// The cluster of the process that accepted the link.
-    cluster: Arc<str>,
+    cluster: ClusterId,
     /// The local address this host dialed from.
     local_ip: Option<IpAddr>,
     outgoing: mpsc::Sender<Vec<u8>>,
@@ -201,7 +201,7 @@ impl<Out, In: DeserializeOwned + Send + 'static> Link<Out, In> {
     fn start(
         stream: impl Future<Output = Option<Box<dyn Transport>>> + Send + 'static,
         frame_bytes_max: usize,
-        cluster: Arc<str>,
+        cluster: ClusterId,
         local_ip: Option<IpAddr>,
         cut: Cut,
     ) -> Self {
@@ -306,7 +306,7 @@ impl<Out> LinkSender<Out> {
     }
 
     /// The cluster of the process that accepted the link.
-    pub fn cluster(&self) -> &Arc<str> {
+    pub fn cluster(&self) -> &ClusterId {
         &self.shared.cluster
     }
 

@@ -9,7 +9,7 @@ use std::{
 };
 
 use bazaar_protocol::{
-    ReplicaId,
+    ClusterId, ReplicaId,
     api::ServiceAddress,
     config::ClusterConfig,
     internal::{ClientHello, ToReplica},
@@ -49,7 +49,7 @@ impl Replicas {
     pub fn new(
         config: &ClusterConfig,
         connector: Connector,
-        cluster: Option<Arc<str>>,
+        cluster: Option<ClusterId>,
         public: Option<SocketAddr>,
     ) -> Arc<Self> {
         let configured = config
@@ -78,12 +78,12 @@ impl Replicas {
     }
 
     /// The cluster of this process; `None` until it has found a leader. It never changes afterwards.
-    pub fn cluster(&self) -> Option<Arc<str>> {
+    pub fn cluster(&self) -> Option<ClusterId> {
         self.directory().cluster().cloned()
     }
 
     /// Waits until [`Self::cluster`] is known.
-    pub async fn joined(&self) -> Arc<str> {
+    pub async fn joined(&self) -> ClusterId {
         // Waiting cannot fail, because `self` keeps the sender of the channel alive.
         let _ = self.watch().wait_for(|directory| directory.cluster().is_some()).await;
         self.cluster().expect("it has just been set")
@@ -112,7 +112,7 @@ impl Replicas {
             never = self.for_each(|id, dialer| Arc::clone(self).stay_connected(id, dialer)) => match never {},
             never = self.check_health() => match never {},
             Ok(directory) = directory.wait_for(|directory| directory.successor().is_some()) => {
-                Replaced { successor: directory.successor().unwrap_or_default().to_owned() }
+                Replaced { successor: directory.successor().expect("it has just been found").clone() }
             }
         }
     }
@@ -155,7 +155,7 @@ impl Replicas {
     /// Keeps a link to one replica open, and records its reports and failures in the directory.
     async fn stay_connected(self: Arc<Self>, id: ReplicaId, mut dialer: Dialer) -> Infallible {
         loop {
-            let error = match dialer.dial(ClientHello { wants_status: true }, self.cluster().as_deref()).await {
+            let error = match dialer.dial(ClientHello { wants_status: true }, self.cluster().as_ref()).await {
                 Ok(mut link) => {
                     self.note_address(&link);
                     self.links.lock().insert(id, link.sender());

@@ -6,7 +6,7 @@ const TEST_FRAME_BYTES_MAX: usize = 1_024;
 
 fn over<Out, In: DeserializeOwned + Send + 'static>(stream: DuplexStream) -> Link<Out, In> {
     let stream: Box<dyn Transport> = Box::new(stream);
-    Link::start(async { Some(stream) }, TEST_FRAME_BYTES_MAX, "test".into(), None, Cut::NEVER)
+    Link::start(async { Some(stream) }, TEST_FRAME_BYTES_MAX, "test".parse().unwrap(), None, Cut::NEVER)
 }
 
 /// A message in wire format: a length prefix, then the frame.

@@ -13,7 +13,7 @@ use std::{
 
 use anstream::{AutoStream, ColorChoice};
 use anyhow::{Context, Result, anyhow, bail};
-use bazaar_protocol::{Address, config::ClusterConfig};
+use bazaar_protocol::{Address, ClusterId, config::ClusterConfig};
 use clap::{Args, ValueEnum};
 use rustix::io::Errno;
 use tokio::{
@@ -59,7 +59,7 @@ const METRICS_UPKEEP_EVERY: Duration = Duration::from_secs(1);
 #[derive(Debug, thiserror::Error)]
 #[error("most replicas now belong to the restored cluster {successor}")]
 pub struct Replaced {
-    pub successor: String,
+    pub successor: ClusterId,
 }
 
 /// The arguments that all processes share.

@@ -138,7 +138,8 @@ async fn replica(id: u64, cluster: &'static str) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let accept = async move |request: Request| {
-        let (response, link) = Hello::<ClientHello>::of(&request, Identity::Replica(id), cluster)?.accept(cluster);
+        let (response, link) = Hello::<ClientHello>::of(&request, Identity::Replica(id), &cluster.parse().unwrap())?
+            .accept(&cluster.parse().unwrap());
         tokio::spawn(async move { link.closed().await });
         Ok::<_, ApiFailure>(response)
     };
@@ -161,7 +162,7 @@ async fn a_dialer_leaves_every_wrong_process_and_finds_the_right_one_at_the_same
         }
     });
     let mut dialer = Dialer::new(Connector::default(), Identity::Frontend, Identity::Replica(1), address);
-    let mut dial = async || dialer.dial(ClientHello { wants_status: true }, Some("ours")).await;
+    let mut dial = async || dialer.dial(ClientHello { wants_status: true }, Some(&"ours".parse().unwrap())).await;
     let other_replica = (ErrorKind::NotFound, "this is the address of replica-2");
     for (kind, reason) in [other_replica, other_replica, (ErrorKind::WrongCluster, "cluster theirs")] {
         let error = dial().await.err().unwrap();

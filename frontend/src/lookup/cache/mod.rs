@@ -24,7 +24,7 @@ use std::{
 
 use axum::http::HeaderValue;
 use bazaar_protocol::{
-    ClusterNumber, MonotonicTime,
+    ClusterId, ClusterNumber, MonotonicTime,
     api::{Data, StockView},
     internal::{InvalidatedStocks, PREFETCHES_MAX},
 };
@@ -56,7 +56,7 @@ pub struct StockResponse {
 impl StockResponse {
     /// Serializes a stock once for all later responses. `cluster` is the cluster from which the stock was read, and
     /// becomes part of the `ETag`. Panics if the id of the cluster is not valid in a header.
-    pub fn new(stock: &Stock, cluster: Option<Arc<str>>) -> Self {
+    pub fn new(stock: &Stock, cluster: Option<ClusterId>) -> Self {
         let header = |text: &str| HeaderValue::from_str(text).expect("the id of the cluster was checked");
         let version = ClusterNumber { number: stock.version, cluster };
         let etag = header(&version.etag());
@@ -174,7 +174,7 @@ impl Cache {
     /// Stores the new value of an invalidated stock, which the catalog has sent before any client asked for it. The
     /// value is ignored if the entry was evicted meanwhile, so that it does not evict another. A stock that is no
     /// longer listed is removed.
-    pub fn refill(&mut self, stock: &Stock, cluster: Option<Arc<str>>) {
+    pub fn refill(&mut self, stock: &Stock, cluster: Option<ClusterId>) {
         if !self.awaits(&stock.name) {
             return;
         }

@@ -434,7 +434,7 @@ async fn catalog_list(
 }
 
 async fn connect(State(shared): State<Arc<Shared>>, request: Request) -> Result<Response, ApiFailure> {
-    let cluster = shared.world().cluster_id.clone();
+    let cluster = shared.world().cluster_id.parse().unwrap();
     let hello = Hello::<CacheHello>::of(&request, Identity::Catalog, &cluster)?;
     let (response, mut link) = hello.accept(&cluster);
     shared.world().link = Some((link.sender(), hello.details.public));
@@ -503,21 +503,21 @@ async fn health(State((id, shared)): State<Replica>) -> axum::Json<Data<Health>>
         committed: position,
         applied: position,
         orders: world.orders.len() as u64,
-        cluster_id: Some(world.cluster_id.clone()),
+        cluster_id: Some(world.cluster_id.parse().unwrap()),
         ..Health::new(id, role)
     };
     axum::Json(Data { data: health })
 }
 
 async fn connect_replica(State((id, shared)): State<Replica>, request: Request) -> Result<Response, ApiFailure> {
-    let cluster = shared.world().cluster_id.clone();
+    let cluster = shared.world().cluster_id.parse().unwrap();
     let (response, mut link) = Hello::<ClientHello>::of(&request, Identity::Replica(id), &cluster)?.accept(&cluster);
     let closing = shared.world().links.clone();
     tokio::spawn(closing.run_until_cancelled_owned(async move {
         while let Some((message, _)) = link.receive().await {
             let mut world = shared.world();
             match message {
-                _ if world.cluster_id != cluster => return,
+                _ if world.cluster_id != *cluster => return,
                 ToReplica::CheckHealth { .. } => link.send(&Extensible(world.report(id)), None),
                 ToReplica::Submit(operations, caller) => {
                     link.reply(caller, &world.submit(id, &operations).map_err(Into::into))

@@ -19,7 +19,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail, ensure};
-use bazaar_protocol::{ReplicaId, api::restore::OrderCount};
+use bazaar_protocol::{ClusterId, ReplicaId, api::restore::OrderCount};
 use bazaar_runtime::{
     backup::{Archive, Recovered, RecoverySource},
     storage::{
@@ -52,7 +52,7 @@ use crate::{
 struct StoppedReplica {
     /// Locked, so that the replica cannot start during the recovery.
     dir: DataDir,
-    cluster_id: Option<String>,
+    cluster_id: Option<ClusterId>,
     id: Option<RaftId>,
     log: Option<SalvagedLog>,
     /// Any corruption that may have cost the log entries that this replica acknowledged. The rest of the log is still
@@ -127,7 +127,7 @@ pub fn recover(directories: &[PathBuf], backup: &Path) -> Result<Recovered> {
     // The newest log comes first: by term, then by index. A longer log of an older term ends in entries that were never
     // committed.
     sources.sort_by_key(|source| Reverse(source.log_end()));
-    let cluster_id = common_cluster(&sources)?.unwrap_or("unknown");
+    let cluster_id = &common_cluster(&sources)?.cloned().unwrap_or_else(|| ClusterId::unknown(0));
     let named = directories.iter().map(fs::canonicalize).collect::<Result<Vec<_>, _>>()?;
     // The sources may be the last copies, so nothing is written into them. `backup` does not exist yet, so resolve
     // symlinks in its nearest existing parent.
@@ -282,8 +282,8 @@ fn link_database(from: &Path, to: &Path) -> io::Result<()> {
 }
 
 /// The sources' cluster id; `None` if none of them has a readable one. Fails if they belong to different clusters.
-fn common_cluster(sources: &[StoppedReplica]) -> Result<Option<&str>> {
-    let mut known = sources.iter().filter_map(|source| Some((source.dir.path(), source.cluster_id.as_deref()?)));
+fn common_cluster(sources: &[StoppedReplica]) -> Result<Option<&ClusterId>> {
+    let mut known = sources.iter().filter_map(|source| Some((source.dir.path(), source.cluster_id.as_ref()?)));
     let Some((path, cluster)) = known.next() else { return Ok(None) };
     if let Some((other_path, other)) = known.find(|(_, other)| *other != cluster) {
         bail!(

@@ -83,7 +83,7 @@ impl Disks {
         let root = TempDir::new_in(self.0.path()).unwrap().keep();
         drop(DataDir::open(&root, DATA_KIND, DATA_FORMAT).unwrap());
         let mut store = LogStore::open(&root.join(LOG_DIRECTORY), |fault| panic!("{fault}")).unwrap();
-        block_on(store.claim(&LogOwner { cluster_id: cluster.into(), id })).unwrap();
+        block_on(store.claim(&LogOwner { cluster_id: cluster.parse().unwrap(), id })).unwrap();
         for entry in &log.0 {
             block_on(store.append([entry.clone()], IOFlushed::noop())).unwrap();
         }
@@ -94,7 +94,7 @@ impl Disks {
             block_on(store.purge(log.0[purged].log_id)).unwrap();
         }
         block_on(store.close()).unwrap();
-        Identity::create_restored(&root, id, cluster.into()).unwrap();
+        Identity::create_restored(&root, id, cluster.parse().unwrap()).unwrap();
         root
     }
 

@@ -391,7 +391,10 @@ async fn offer_more(server: &TestServer) -> Link<ToPeer, Extensible<PeerStatus>>
 async fn snapshot_connection(server: &TestServer) -> Link<ToPeer, Extensible<PeerStatus>> {
     let address = server.address.to_string();
     let mut dialer = Dialer::new(Connector::default(), Identity::Replica(1), Identity::Replica(2), address);
-    dialer.dial(PeerHello { from: FIRST, to: SERVER_ID, kind: LinkKind::Bulk }, Some(CLUSTER)).await.unwrap()
+    dialer
+        .dial(PeerHello { from: FIRST, to: SERVER_ID, kind: LinkKind::Bulk }, Some(&CLUSTER.parse().unwrap()))
+        .await
+        .unwrap()
 }
 
 async fn assert_rejected<T: std::fmt::Debug>(

@@ -185,7 +185,7 @@ impl TestServer {
 pub(super) fn peers(own: RaftId, cluster: &str) -> Arc<Peers> {
     let mut config = ClusterConfig::parse(include_str!("../../../../config/cluster.toml")).unwrap();
     config.raft.leader_silence_ms = WAIT_MAX.as_millis() as u64;
-    Peers::new(own, cluster.into(), &config, Clock::start())
+    Peers::new(own, cluster.parse().unwrap(), &config, Clock::start())
 }
 
 pub(super) fn network_of(peers: &Arc<Peers>) -> PeerNetwork {

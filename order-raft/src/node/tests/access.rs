@@ -175,7 +175,7 @@ async fn no_process_opens_a_link_in_the_name_of_another_replica() {
     let dial = async |process| {
         let hello = PeerHello { from: RaftId::initial(2), to: cluster.node.view.raft_id(), kind: LinkKind::Control };
         let mut dialer = Dialer::new(Connector::default(), process, Replica(LEADER), address.clone());
-        dialer.dial(hello, Some(CLUSTER)).await.map(drop)
+        dialer.dial(hello, Some(&CLUSTER.parse().unwrap())).await.map(drop)
     };
     for process in [Replica(1), Frontend, Catalog] {
         let Err(CallError::Api(error)) = dial(process).await else { panic!("{process} is not refused") };

@@ -84,7 +84,11 @@ async fn a_leader_does_not_serve_if_the_catalog_belongs_to_a_later_restore() {
         let from = tls::Identity::Catalog;
         let to = tls::Identity::Replica(LEADER);
         let mut dialer = Dialer::new(Connector::default(), from, to, address.clone());
-        let refused = dialer.dial(ClientHello { wants_status: false }, Some(named)).await.map(drop).unwrap_err();
+        let refused = dialer
+            .dial(ClientHello { wants_status: false }, Some(&named.parse().unwrap()))
+            .await
+            .map(drop)
+            .unwrap_err();
         assert!(refused.to_string().contains(&format!("belongs to cluster {CLUSTER}, not to {named}")), "{refused}");
         let admitted = node.admit().map(drop);
         // The call is only remembered briefly, so retry in case the machine stalls.

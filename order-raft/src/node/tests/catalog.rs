@@ -25,7 +25,8 @@ impl<'a> FakeCatalog<'a> {
         let address = cluster.config.replica(LEADER).unwrap().service.to_string();
         let mut dialer =
             Dialer::new(Connector::default(), tls::Identity::Catalog, tls::Identity::Replica(LEADER), address);
-        let mut catalog = Self { cluster, link: dialer.dial(CatalogHello { incarnation }, Some(CLUSTER)).await? };
+        let mut catalog =
+            Self { cluster, link: dialer.dial(CatalogHello { incarnation }, Some(&CLUSTER.parse().unwrap())).await? };
         assert_eq!(catalog.next_batch().await, PublishBatch::empty());
         catalog.confirm(position);
         let first = Announcement {

@@ -20,7 +20,7 @@ async fn a_running_replica_accepts_only_the_bootstrap_steps_of_its_own_cluster()
     let caller = Caller::new();
     for step in [BootstrapStep::Prepare, BootstrapStep::Begin] {
         let send = async |cluster_id: &str| -> Result<Value, CallError> {
-            let plan = BootstrapPlan { cluster_id: cluster_id.into(), members: Vec::new() };
+            let plan = BootstrapPlan { cluster_id: cluster_id.parse().unwrap(), members: Vec::new() };
             caller.post_json(&url, &step(plan), WAIT_MAX).await
         };
         assert_eq!(send(CLUSTER).await.unwrap()["data"]["cluster_id"], CLUSTER);
@@ -38,7 +38,7 @@ async fn a_replica_is_not_added_if_it_is_unreachable_has_another_number_or_belon
         let listener = listen().await;
         let address = listener.local_addr().unwrap().to_string();
         let join = move |axum::Json(request): axum::Json<JoinRequest>| {
-            std::future::ready(join_reply(4, 7, Some(own), &request))
+            std::future::ready(join_reply(4, 7, Some(&own.parse().unwrap()), &request))
         };
         let routes = axum::Router::new().route("/admin/join", axum::routing::post(join));
         tokio::spawn(serve(listener, routes, HttpLimits::default(), CancellationToken::new()));

@@ -149,7 +149,7 @@ impl Follower {
         let condition = Arc::new(Condition::new(Arc::clone(empty)));
         let server = PeerServerConfig {
             raft: FakeRaft(responds_to.clone()),
-            peers: Peers::new(id, CLUSTER.into(), config, Clock::start()),
+            peers: Peers::new(id, CLUSTER.parse().unwrap(), config, Clock::start()),
             condition: Arc::clone(&condition),
             on_offer: Box::new(|_| {}),
             on_forgotten: Box::new(|_| {}),
@@ -210,7 +210,7 @@ impl Cluster {
 
         let (data, state) = open_for_tasks();
         let path = data.as_path();
-        let identity = Identity::create_restored(path, RaftId::initial(LEADER), CLUSTER.into()).unwrap();
+        let identity = Identity::create_restored(path, RaftId::initial(LEADER), CLUSTER.parse().unwrap()).unwrap();
         let log = LogStore::open(&path.join("raft"), |_| {}).unwrap();
         let stores = Stores { identity, log, state: Arc::clone(&state) };
         let work = CancellationToken::new();

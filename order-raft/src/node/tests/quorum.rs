@@ -62,7 +62,7 @@ impl Cluster {
         let mut dialer =
             Dialer::new(Connector::default(), tls::Identity::Replica(1), tls::Identity::Replica(LEADER), address);
         let hello = PeerHello { from: next.id, to: node.view.raft_id(), kind: LinkKind::Control };
-        let sign_of_life = dialer.dial(hello, Some(CLUSTER)).await.unwrap();
+        let sign_of_life = dialer.dial(hello, Some(&CLUSTER.parse().unwrap())).await.unwrap();
         let vote = Vote::new_committed(node.status().term + 1, next.id);
         let heartbeat = AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
         in_time(node.view.raft.append_entries(heartbeat)).await.unwrap().unwrap();
@@ -202,7 +202,7 @@ async fn a_corrupt_replica_is_readmitted_only_after_a_majority_has_confirmed_the
         has_responded = node.view.responds_within(WAIT_MAX, cluster.followers[0].id) => assert!(has_responded),
     }
     cluster.followers[1].respond_to(RespondsTo::All);
-    assert_eq!(reply.await.unwrap().cluster_id, CLUSTER);
+    assert_eq!(&*reply.await.unwrap().cluster_id, CLUSTER);
 }
 
 /// A restored cluster reuses the old cluster's addresses. A backup that used its index could miss orders.

@@ -29,7 +29,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bazaar_protocol::status::events::EventDetails;
+use bazaar_protocol::{ClusterId, status::events::EventDetails};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, oneshot};
@@ -55,7 +55,7 @@ pub const MESSAGE_ENTRIES_BYTES_MAX: usize = 1024 * 1024;
 /// The replica to which a log belongs. It is stored in the log, so that a lost or foreign log can be recognized.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogOwner {
-    pub cluster_id: String,
+    pub cluster_id: ClusterId,
     pub id: RaftId,
 }
 

@@ -119,7 +119,7 @@ mod tests {
         db.put_meta(&mut changes, PURGED, &log_id(2, 3));
         db.put_meta(&mut changes, COMMITTED, &Some(log_id(2, 8)));
         db.put_meta(&mut changes, VOTE, &Vote::new_committed(3, RaftId::initial(1)));
-        db.put_meta(&mut changes, OWNER, &LogOwner { cluster_id: "c".into(), id: RaftId::initial(1) });
+        db.put_meta(&mut changes, OWNER, &LogOwner { cluster_id: "c".parse().unwrap(), id: RaftId::initial(1) });
         db.write(changes).unwrap();
         db.sync().unwrap();
         directory

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
 use bazaar_protocol::{
-    ErrorKind, ReplicaId,
+    ClusterId, ErrorKind, ReplicaId,
     api::{Health, MemberChange, MemberView, Members, Role, restore::SwitchRequest},
     config::{ClusterConfig, ReplicaConfig},
 };
@@ -85,7 +85,7 @@ enum MembersCommand {
         id: ReplicaId,
         /// If the replica has the data of this other cluster, let it set that aside first.
         #[arg(long, value_name = "CLUSTER")]
-        discard_orders: Option<String>,
+        discard_orders: Option<ClusterId>,
     },
     /// Transfer leadership to a replica.
     #[command(after_help = "Examples:\n  bazaar members transfer 2")]
@@ -271,7 +271,7 @@ impl Cluster {
     /// Fails unless the member `id` is ready to be replaced: it must run with an empty data directory, or be a learner
     /// already. A replica that still had its data would be the old and the new member at once. One of another cluster
     /// sets its data aside first, if `discard_orders` names that cluster.
-    async fn must_be_joining(&self, id: ReplicaId, discard_orders: Option<String>) -> Result<()> {
+    async fn must_be_joining(&self, id: ReplicaId, discard_orders: Option<ClusterId>) -> Result<()> {
         let (_, replica) = self.configured(id)?;
         if !self.current().await?.iter().any(|member| member.id == id) {
             bail!("replica {id} is not a member; add it with: {}", hint::command(format!("members add {id}")));

@@ -4,7 +4,7 @@
 //! with that key applies the change at most once.
 
 use anyhow::{Result, bail};
-use bazaar_protocol::{Attempt, ErrorKind};
+use bazaar_protocol::{Attempt, ClusterId, ErrorKind};
 use bazaar_runtime::process::output;
 use bazaar_shop::IdempotencyKey;
 use serde::Serialize;
@@ -34,7 +34,7 @@ pub(crate) struct Changed<'a, T> {
     pub(crate) data: &'a T,
     /// Whether an earlier request with the same key already applied this change.
     pub(crate) replayed: bool,
-    cluster_id: &'a Option<String>,
+    cluster_id: &'a Option<ClusterId>,
     /// The key of this write. A basket's own key is that of the request that created it.
     #[serde(skip)]
     pub(crate) key: &'a IdempotencyKey,

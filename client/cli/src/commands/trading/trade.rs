@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 use bazaar_protocol::{
-    ClusterNumber,
+    ClusterId, ClusterNumber,
     api::{OrderView, TradeBody, baskets::ReturnBody},
 };
 use bazaar_shop::{AccountId, Cents, IdempotencyKey, Quantity, Reference, Side, StockName};
@@ -103,7 +103,7 @@ struct TradeReport {
     #[serde(flatten)]
     order: OrderView,
     /// The cluster that issued the last order number.
-    cluster_id: Option<String>,
+    cluster_id: Option<ClusterId>,
     first: OrderView,
     last: OrderView,
     /// The number of trades that created a new order.

@@ -11,7 +11,7 @@ use super::{
     is_voter,
 };
 use crate::{
-    ReplicaId,
+    ClusterId, ReplicaId,
     api::{Health, Role},
 };
 
@@ -118,11 +118,11 @@ impl<'a> Replicas<'a> {
 
     /// Returns the ID of a cluster that has run here, if a quorum responds and no responding replica has its data. A
     /// single empty replica does not indicate a lost cluster: that replica only needs to be replaced.
-    fn lost_cluster(&self) -> Option<&'a str> {
+    fn lost_cluster(&self) -> Option<&'a ClusterId> {
         let expected = self.responding.iter().find_map(|health| health.expected_cluster_id.as_ref())?;
         let may_have_data = |health: &&Health| health.cluster_id.as_ref() == Some(expected) || health.is_corrupt();
         let is_lost = self.responding.len() >= self.overview.quorum() && !self.responding.iter().any(may_have_data);
-        is_lost.then_some(expected.as_str())
+        is_lost.then_some(expected)
     }
 
     /// Whether a quorum of voters is working, according to `observer`. A voter counts unless `observer` reports
@@ -278,7 +278,7 @@ fn better_leader(voters: &[&Health], leader: &Health, findings: &[Finding<'_>]) 
 }
 
 /// Returns the health of a replica, or the reason the replica is of no use to the cluster `main`.
-fn usable_health<'a>(report: &'a ReplicaReport, main: Option<&'a String>) -> Result<&'a Health, Finding<'a>> {
+fn usable_health<'a>(report: &'a ReplicaReport, main: Option<&'a ClusterId>) -> Result<&'a Health, Finding<'a>> {
     let id = report.id;
     match (&report.health, main) {
         (Err(why), _) => Err(Finding::Absent { id, why }),

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::{Absence, ReplicaReport, is_voter};
 use crate::{
-    ReplicaId,
+    ClusterId, ReplicaId,
     api::{Health, Role},
 };
 
@@ -13,7 +13,7 @@ use crate::{
 #[derive(Debug, Clone, PartialEq)]
 pub struct Overview {
     reports: Vec<ReplicaReport>,
-    cluster_id: Option<String>,
+    cluster_id: Option<ClusterId>,
     voters: BTreeSet<ReplicaId>,
 }
 
@@ -52,7 +52,7 @@ impl Overview {
     }
 
     /// The cluster to which most responding replicas belong, or `None` if none of them has one.
-    pub fn cluster_id(&self) -> Option<&String> {
+    pub fn cluster_id(&self) -> Option<&ClusterId> {
         self.cluster_id.as_ref()
     }
 

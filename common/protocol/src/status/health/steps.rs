@@ -5,8 +5,8 @@
 
 use super::{Absence, Blocker, CatalogProblem, FrontendReport, Overview, Process};
 use crate::{
-    ReplicaId,
-    api::{Health, LOST_CLUSTER_HINT, Role, is_restored_after},
+    ClusterId, ReplicaId,
+    api::{Health, LOST_CLUSTER_HINT, Role},
 };
 
 /// Something that the operator should do. Steps sort in the order in which to take them.
@@ -29,9 +29,9 @@ pub enum NextStep {
     /// Run an interrupted restore again.
     FinishRestore,
     /// The same, or give that restore up by replacing this replica, which has switched to this cluster.
-    FinishOrAbandon(ReplicaId, String),
+    FinishOrAbandon(ReplicaId, ClusterId),
     /// Replace this replica, which has missed a restore and still has the data of this cluster.
-    ReplaceOld(ReplicaId, String),
+    ReplaceOld(ReplicaId, ClusterId),
     /// Choose between this replica's cluster and that of the others.
     ChooseCluster(ReplicaId),
     /// Replace this voter, whose data directory is new.
@@ -120,8 +120,8 @@ fn bring_back(overview: &Overview, catalog: Option<&CatalogProblem>, frontends: 
 }
 
 /// The step for replica `id`, whose cluster `own` differs from the `main` one.
-fn for_other_cluster(id: ReplicaId, own: &str, main: &str, has_quorum: bool) -> NextStep {
-    match (is_restored_after(main, own), is_restored_after(own, main)) {
+fn for_other_cluster(id: ReplicaId, own: &ClusterId, main: &ClusterId, has_quorum: bool) -> NextStep {
+    match (main.is_restored_after(own), own.is_restored_after(main)) {
         (false, false) => NextStep::ChooseCluster(id),
         _ if !has_quorum => NextStep::FinishRestore,
         (true, _) => NextStep::ReplaceOld(id, own.to_owned()),

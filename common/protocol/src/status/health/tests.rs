@@ -293,7 +293,7 @@ fn replicas_that_can_elect_nobody_are_not_said_to_hold_an_election() {
         report.health.as_mut().unwrap().problems = others.map(|id| ReplicaProblem::new(id, "cut")).collect();
     }
     for report in &mut foreign {
-        report.health.as_mut().unwrap().cluster_id = Some(report.id.to_string());
+        report.health.as_mut().unwrap().cluster_id = Some(crate::ClusterId::new(report.id));
     }
     assert_eq!(assess(&cut_off, None, &ready()).blocker, Some(Blocker::Stalled));
     assert_eq!(assess(&foreign, None, &ready()).blocker, Some(Blocker::Quorum));
@@ -430,7 +430,7 @@ fn changed(mut report: ReplicaReport, change: impl FnOnce(&mut Health)) -> Repli
 }
 
 fn of_cluster(report: ReplicaReport, cluster: &str) -> ReplicaReport {
-    changed(report, |health| health.cluster_id = Some(cluster.into()))
+    changed(report, |health| health.cluster_id = Some(cluster.parse().unwrap()))
 }
 
 #[test]
@@ -457,9 +457,9 @@ fn only_the_newest_leader_of_the_main_cluster_counts() {
 fn a_replica_of_another_cluster_is_replaced_only_once_the_others_have_a_majority() {
     use NextStep::*;
     for (own, main, second, expected) in [
-        ("old", "restored-2", follower(2), ReplaceOld(1, "old".into())),
-        ("restored-1", "restored-2", follower(2), ReplaceOld(1, "restored-1".into())),
-        ("restored-2", "old", follower(2), FinishOrAbandon(1, "restored-2".into())),
+        ("old", "restored-2", follower(2), ReplaceOld(1, "old".parse().unwrap())),
+        ("restored-1", "restored-2", follower(2), ReplaceOld(1, "restored-1".parse().unwrap())),
+        ("restored-2", "old", follower(2), FinishOrAbandon(1, "restored-2".parse().unwrap())),
         ("other", "old", follower(2), ChooseCluster(1)),
         ("old", "restored-2", replica(2, Role::Joining, None), FinishRestore),
         ("restored-2", "old", replica(2, Role::Joining, None), FinishRestore),

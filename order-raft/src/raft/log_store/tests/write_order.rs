@@ -153,7 +153,7 @@ async fn the_mark_is_written_before_an_entry_is_acknowledged() {
 async fn a_vote_and_an_owner_are_written_and_then_synced_before_the_call_returns() {
     let SlowLog { disk, log, before, .. } = &mut SlowLog::open().await;
     assert_eq!(disk.syncs_of(log.save_vote(&vote(3))).await, [Written { term: 3, ..before.clone() }]);
-    let owner = LogOwner { cluster_id: "c".into(), id: RaftId::initial(1) };
+    let owner = LogOwner { cluster_id: "c".parse().unwrap(), id: RaftId::initial(1) };
     let claimed = Written { term: 3, has_owner: true, mark: mark(3, 5), ..before.clone() };
     assert_eq!(disk.syncs_of(log.claim(&owner)).await, [claimed]);
 }

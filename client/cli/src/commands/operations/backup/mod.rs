@@ -109,7 +109,7 @@ impl Report for BackupReport {
         let Verified { manifest, bytes, checksum } = &self.backup;
         let mut main = table(&["BACKUP", &self.file.display().to_string()], colour);
         for (what, value) in [
-            ("cluster", manifest.cluster_id.clone()),
+            ("cluster", manifest.cluster_id.to_string()),
             ("replica", manifest.replica.to_string()),
             ("last log entry", format!("index {}, term {}", manifest.index, manifest.term)),
             ("orders", manifest.orders.to_string()),

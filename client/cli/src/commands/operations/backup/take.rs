@@ -291,7 +291,7 @@ mod tests {
         let content: Vec<u8> = (0..251).cycle().take(300_000).collect();
         let manifest = Manifest {
             format: FORMAT,
-            cluster_id: "c".into(),
+            cluster_id: "c".parse().unwrap(),
             replica: 1,
             term: 2,
             index: 3,

@@ -25,7 +25,7 @@ use std::{
 
 use anyhow::{Context as _, Result, bail};
 use audit::OrderAudit;
-use bazaar_protocol::{Address, config::ReadConsistency, limits::PAGE_ORDERS_MAX};
+use bazaar_protocol::{Address, ClusterId, config::ReadConsistency, limits::PAGE_ORDERS_MAX};
 use clap::Args;
 use futures::future::{join, join_all};
 use replicas::OrderCounts;
@@ -116,7 +116,7 @@ pub async fn rows(context: &Context, args: &CheckArgs) -> Result<Vec<Row>> {
         && let Some(current) = context.frontend.cluster_id().await
         && recorded != current
         // A restored or recovered cluster has a new id. Keep the records, to show which orders have survived.
-        && !current.starts_with(bazaar_protocol::api::RESTORED_CLUSTER)
+        && !current.is_restored()
     {
         let details = format!("they belong to cluster {recorded}, but this is cluster {current}; start a new file");
         rows.insert(0, Row::fail("records belong to this cluster", details));
@@ -166,7 +166,7 @@ fn unreadable_row(frontend: &Frontend, last: u64, failure: &Failure) -> Row {
 }
 
 /// Reads a file that `bazaar workload --records` has written. Returns its orders and the id of their cluster.
-fn read_records(path: &Path) -> Result<(Records, Option<String>)> {
+fn read_records(path: &Path) -> Result<(Records, Option<ClusterId>)> {
     let shown = path.display();
     if matches!(path.try_exists(), Ok(false)) {
         let workload = hint::command("workload").arguments(format!("--records {}", hint::path_word(path)));

@@ -1,7 +1,7 @@
 //! Decides what `bazaar init` does, from the responses of the replicas.
 
 use bazaar_protocol::{
-    ReplicaId,
+    ClusterId, ReplicaId,
     api::{BootstrapPlan, BootstrapView, InitialMember, LOST_CLUSTER_HINT},
     config::ReplicaConfig,
 };
@@ -15,7 +15,7 @@ pub(super) enum InitAction {
     Create(BootstrapPlan),
     /// A cluster exists already. If its creation was interrupted, complete it.
     Finish {
-        cluster_id: String,
+        cluster_id: ClusterId,
         /// The initial members that have stored the plan but have not started it.
         unfinished: Option<Unfinished>,
         /// Replicas that belong to no cluster and lack this cluster's plan, because they got a new data directory
@@ -75,7 +75,7 @@ pub(super) fn choose(replicas: &[ReplicaConfig], views: &[Result<BootstrapView, 
 }
 
 /// Decides what is left to do when at least one replica already belongs to the cluster `cluster_id`.
-fn finish(cluster_id: &str, responded: &[&BootstrapView]) -> InitAction {
+fn finish(cluster_id: &ClusterId, responded: &[&BootstrapView]) -> InitAction {
     let other = responded.iter().find_map(|view| view.cluster_id.as_ref().filter(|other| *other != cluster_id));
     if let Some(other) = other {
         return InitAction::Fail(format!(
@@ -85,7 +85,7 @@ fn finish(cluster_id: &str, responded: &[&BootstrapView]) -> InitAction {
     }
     // `prepared` returns a replica's stored plan if that plan is for this cluster. `waiting` lists the replicas that
     // belong to no cluster yet. Those with the plan must still begin, and the others are outsiders.
-    let prepared = |view: &BootstrapView| view.prepared.clone().filter(|plan| plan.cluster_id == cluster_id);
+    let prepared = |view: &BootstrapView| view.prepared.clone().filter(|plan| plan.cluster_id == *cluster_id);
     let waiting = || responded.iter().filter(|view| view.cluster_id.is_none());
     let unfinished = waiting().find_map(|view| prepared(view)).map(|plan| Unfinished {
         ids: waiting().filter(|view| view.prepared.as_ref() == Some(&plan)).map(|view| view.id).collect(),
@@ -123,10 +123,7 @@ fn new_plan(replicas: &[ReplicaConfig], responded: &[&BootstrapView]) -> Bootstr
         peers: replica.peers.to_string(),
         admin: replica.admin.to_string(),
     };
-    BootstrapPlan {
-        cluster_id: format!("bazaar-{id:016x}"),
-        members: replicas.iter().zip(responded).map(member).collect(),
-    }
+    BootstrapPlan { cluster_id: ClusterId::new(id), members: replicas.iter().zip(responded).map(member).collect() }
 }
 
 #[cfg(test)]
@@ -153,7 +150,7 @@ mod tests {
     }
 
     fn member(id: ReplicaId, cluster: &str) -> BootstrapView {
-        BootstrapView { cluster_id: Some(cluster.into()), ..waiting(id) }
+        BootstrapView { cluster_id: Some(cluster.parse().unwrap()), ..waiting(id) }
     }
 
     fn action(views: [Result<BootstrapView, Failure>; 3]) -> InitAction {
@@ -198,7 +195,7 @@ mod tests {
         assert_eq!(action([1, 2, 3].map(|id| Ok(prepared(id)))), InitAction::Create(plan()));
         let wiped = BootstrapView { incarnation: 7, ..waiting(2) };
         assert!(matches!(action([Ok(prepared(1)), Ok(wiped), Ok(prepared(3))]), InitAction::Fail(_)));
-        let other = BootstrapPlan { cluster_id: "other".into(), ..plan() };
+        let other = BootstrapPlan { cluster_id: "other".parse().unwrap(), ..plan() };
         let of_another = BootstrapView { prepared: Some(other), ..waiting(3) };
         assert!(matches!(action([Ok(prepared(1)), Ok(waiting(2)), Ok(of_another)]), InitAction::Fail(_)));
     }
@@ -213,7 +210,8 @@ mod tests {
 
     #[test]
     fn a_member_that_lost_its_data_is_an_outsider() {
-        let outsider = |id| InitAction::Finish { cluster_id: "c".into(), unfinished: None, outsiders: vec![id] };
+        let outsider =
+            |id| InitAction::Finish { cluster_id: "c".parse().unwrap(), unfinished: None, outsiders: vec![id] };
         assert_eq!(action([Ok(member(1, "c")), Ok(waiting(2)), Ok(member(3, "c"))]), outsider(2));
         // It had stored an earlier plan, which was abandoned.
         assert_eq!(action([Ok(member(1, "c")), Ok(prepared(2)), Err(Failure::Refused(String::new()))]), outsider(2));

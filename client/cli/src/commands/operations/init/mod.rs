@@ -18,7 +18,7 @@ mod action;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
-use bazaar_protocol::{ReplicaId, api::BootstrapStep};
+use bazaar_protocol::{ClusterId, ReplicaId, api::BootstrapStep};
 use clap::Args;
 use futures::future::join_all;
 use serde::Serialize;
@@ -59,7 +59,7 @@ pub struct InitArgs {
 
 #[derive(Debug, Serialize)]
 struct InitReport {
-    cluster_id: String,
+    cluster_id: ClusterId,
     /// Whether this call created the cluster, or finished an interrupted one.
     created: bool,
     /// Replicas that wait with empty data directories and are not members.

@@ -1,7 +1,10 @@
 //! `bazaar orders --events`: lists all changes to the shop, including holds and stock changes.
 
 use anyhow::Result;
-use bazaar_protocol::api::{OrderView, events::EventView};
+use bazaar_protocol::{
+    ClusterId,
+    api::{OrderView, events::EventView},
+};
 use bazaar_shop::feed::{EventType, UnitChange};
 use serde::Serialize;
 use stock_bazaar::{Bazaar, types::EventFilter};
@@ -22,7 +25,7 @@ struct EventsReport {
     events: Vec<EventView>,
     /// The `--after` value for the next page, or `None` if the list is complete.
     next_after: Option<u64>,
-    cluster_id: Option<String>,
+    cluster_id: Option<ClusterId>,
 }
 
 /// Reads the events that match `args`, page by page up to the limit, and prints them as a table.
@@ -30,7 +33,7 @@ pub(super) async fn list(
     context: &Context,
     frontend: &Bazaar,
     args: &OrdersArgs,
-    cluster_id: Option<String>,
+    cluster_id: Option<ClusterId>,
 ) -> Result<()> {
     let limit = args.limit.unwrap_or(LIMIT_DEFAULT) as usize;
     let after = args.after.as_ref().map(|after| after.number);

@@ -11,7 +11,7 @@ mod follow;
 
 use anyhow::{Result, bail};
 use bazaar_protocol::{
-    ClusterNumber,
+    ClusterId, ClusterNumber,
     api::{KeyOutcome, OrderView},
 };
 use bazaar_shop::{AccountId, IdempotencyKey, StockName, Timestamp};
@@ -140,7 +140,7 @@ fn orders_table(orders: &[OrderView], colour: bool) -> String {
 #[derive(Debug, Serialize)]
 struct OrdersReport {
     orders: Vec<OrderView>,
-    cluster_id: Option<String>,
+    cluster_id: Option<ClusterId>,
     #[serde(skip)]
     args: OrdersArgs,
 }
@@ -187,7 +187,7 @@ pub async fn run(context: &Context, args: OrdersArgs) -> Result<()> {
         return follow::run(context, &args).await;
     }
     // Pin all requests to one cluster so that the pages cannot straddle a restore.
-    let cluster_id = match args.after.as_ref().and_then(|after| after.cluster.as_deref()) {
+    let cluster_id = match args.after.as_ref().and_then(|after| after.cluster.as_ref()) {
         Some(named) => Some(named.to_owned()),
         None => match context.wait_for(context.frontend.get_leader()).await.map_err(Failure::from) {
             // The frontend hangs, and the next request would wait just as long.

@@ -3,9 +3,9 @@
 use std::{cmp::Reverse, collections::BTreeSet, time::Duration};
 
 use bazaar_protocol::{
-    ReplicaId,
+    ClusterId, ReplicaId,
     api::{
-        InitialMember, RESTORED_CLUSTER,
+        InitialMember,
         restore::{RestorePlan, RestoreView},
     },
     config::ReplicaConfig,
@@ -20,8 +20,6 @@ const BASKETS_PER_MS_MAX: u64 = 1_000;
 const BEHIND_CLOCK_STEP: Duration = Duration::from_secs(3_600);
 /// A backup of a cluster from after this time, in the year 2112, is forged. Following it would use up the ids.
 const PLAUSIBLE_MS_MAX: u64 = (1 << 52) / BASKETS_PER_MS_MAX;
-/// A restored cluster's id has this many hexadecimal digits for its time, and then a random part.
-const TIME_DIGITS: usize = 11;
 
 /// What a replica that responds has reported.
 #[derive(Debug, Clone)]
@@ -30,7 +28,7 @@ pub(super) struct Seen {
     /// The voters of its cluster, if it runs Raft.
     pub(super) voters: Vec<ReplicaId>,
     /// Another cluster that the catalog or a frontend expects at its address.
-    pub(super) expected_cluster: Option<String>,
+    pub(super) expected_cluster: Option<ClusterId>,
 }
 
 impl Seen {
@@ -56,7 +54,7 @@ pub(super) enum Refusal {
     /// These voters cannot be switched, and might keep their cluster running beside the new one.
     OldVotersRemain(Vec<ReplicaId>),
     /// The operator has not agreed to discard the orders of these clusters.
-    NoConsent(BTreeSet<String>),
+    NoConsent(BTreeSet<ClusterId>),
 }
 
 /// Decides how to restore the backup with the id `backup`. `configured` lists all replicas, and `seen` those that
@@ -65,7 +63,7 @@ pub(super) fn choose(
     configured: &[ReplicaId],
     seen: &[Seen],
     backup: &str,
-    consent: &[String],
+    consent: &[ClusterId],
 ) -> Result<Course, Refusal> {
     let quorum = configured.len() / 2 + 1;
     if seen.len() < quorum {
@@ -74,7 +72,7 @@ pub(super) fn choose(
     let resumed = resumable(seen, quorum, backup, consent);
     let mut targets: Vec<&Seen> = seen.iter().filter(|it| resumed.is_none_or(|plan| can_join(it, plan))).collect();
 
-    let mut discarded: BTreeSet<&String> = targets.iter().filter_map(|it| it.view.cluster_id.as_ref()).collect();
+    let mut discarded: BTreeSet<&ClusterId> = targets.iter().filter_map(|it| it.view.cluster_id.as_ref()).collect();
     let old_voters = resumed.map_or_else(|| voters_of(seen), |plan| plan.old_voters.clone());
     if !targets.is_empty() {
         old_voters.iter().try_for_each(|voters| check_old_voters(voters, configured, seen))?;
@@ -83,7 +81,7 @@ pub(super) fn choose(
     if resumed.is_none() && seen.len() < configured.len() {
         discarded.extend(seen.iter().filter_map(|it| it.expected_cluster.as_ref()));
     }
-    let missing: BTreeSet<String> = discarded.into_iter().filter(|id| !consent.contains(id)).cloned().collect();
+    let missing: BTreeSet<ClusterId> = discarded.into_iter().filter(|id| !consent.contains(id)).cloned().collect();
     if !missing.is_empty() {
         return Err(Refusal::NoConsent(missing));
     }
@@ -96,7 +94,7 @@ pub(super) fn choose(
 
 /// The plan of an earlier run with this backup, if it has or can get a majority. Its cluster may have taken trades
 /// since, so a rerun must keep it, unless the operator names it to restore the same backup again.
-fn resumable<'a>(seen: &'a [Seen], quorum: usize, backup: &str, consent: &[String]) -> Option<&'a RestorePlan> {
+fn resumable<'a>(seen: &'a [Seen], quorum: usize, backup: &str, consent: &[ClusterId]) -> Option<&'a RestorePlan> {
     let plans = seen.iter().filter_map(|it| it.view.switched.as_ref()?.plan.as_ref());
     let mut plans = plans.filter(|plan| plan.backup == backup && !consent.contains(&plan.cluster_id));
     // Two plans can never both have a majority, but they can both be able to get one. Either will do then.
@@ -125,14 +123,14 @@ fn check_old_voters(voters: &[ReplicaId], configured: &[ReplicaId], seen: &[Seen
 pub(super) fn new_plan(
     replicas: &[ReplicaConfig],
     seen: &[Seen],
-    (backup, origin): (&str, &str),
+    (backup, origin): (&str, &ClusterId),
     now_ms: u64,
     random: u64,
 ) -> RestorePlan {
     // The catalog and the frontends move only to a cluster with a greater id, whatever this computer's clock says.
     let earlier = seen.iter().flat_map(|it| [&it.view.cluster_id, &it.expected_cluster]).flatten();
-    let origin_ms = time_of(origin).filter(|time_ms| *time_ms < PLAUSIBLE_MS_MAX);
-    let newest_ms = earlier.filter_map(|id| time_of(id)).chain(origin_ms).max();
+    let origin_ms = origin.restored_at_ms().filter(|time_ms| *time_ms < PLAUSIBLE_MS_MAX);
+    let newest_ms = earlier.filter_map(ClusterId::restored_at_ms).chain(origin_ms).max();
     let step_ms = BEHIND_CLOCK_STEP.as_secs() * 1_000;
     let time_ms = newest_ms.filter(|newest| *newest >= now_ms).map_or(now_ms, |newest| newest + step_ms);
     let member = |replica: &ReplicaConfig| {
@@ -146,7 +144,7 @@ pub(super) fn new_plan(
         }
     };
     RestorePlan {
-        cluster_id: format!("{RESTORED_CLUSTER}{time_ms:0TIME_DIGITS$x}{:05x}", random & 0xf_ffff),
+        cluster_id: ClusterId::restored(time_ms, random),
         backup: backup.to_owned(),
         last_basket: time_ms * BASKETS_PER_MS_MAX,
         members: replicas.iter().map(member).collect(),
@@ -154,18 +152,10 @@ pub(super) fn new_plan(
     }
 }
 
-/// When a restored cluster was created, in Unix milliseconds.
-fn time_of(cluster_id: &str) -> Option<u64> {
-    u64::from_str_radix(cluster_id.strip_prefix(RESTORED_CLUSTER)?.get(..TIME_DIGITS)?, 16).ok()
-}
-
 #[cfg(test)]
 mod tests {
     use bazaar_protocol::{
-        api::{
-            is_restored_after,
-            restore::{Switched, Upload},
-        },
+        api::restore::{Switched, Upload},
         config::ClusterConfig,
     };
 
@@ -183,7 +173,7 @@ mod tests {
     }
 
     fn member(id: ReplicaId, cluster: &str) -> Seen {
-        let view = RestoreView { cluster_id: Some(cluster.into()), ..empty(id).view };
+        let view = RestoreView { cluster_id: Some(cluster.parse().unwrap()), ..empty(id).view };
         Seen { view, voters: vec![1, 2, 3], expected_cluster: None }
     }
 
@@ -200,7 +190,10 @@ mod tests {
     /// The plan `new` for the backup `b`.
     fn plan() -> RestorePlan {
         let seen = [1, 2, 3].map(old).map(uploaded);
-        RestorePlan { cluster_id: "new".into(), ..new_plan(&replicas(), &seen, ("b", "old"), 1, 1) }
+        RestorePlan {
+            cluster_id: "new".parse().unwrap(),
+            ..new_plan(&replicas(), &seen, ("b", &"old".parse().unwrap()), 1, 1)
+        }
     }
 
     fn switched(id: ReplicaId) -> Seen {
@@ -213,8 +206,8 @@ mod tests {
     fn a_restore_needs_a_majority_and_consent_and_a_rerun_keeps_its_cluster() {
         let fresh = |targets: &[ReplicaId]| Ok(Course { resumed: None, targets: targets.into() });
         let resume = |targets: &[ReplicaId]| Ok(Course { resumed: Some(plan()), targets: targets.into() });
-        let needs = |ids: &[&str]| Err(Refusal::NoConsent(ids.iter().map(|id| id.to_string()).collect()));
-        let expecting = |id| Seen { expected_cluster: Some("new".into()), ..empty(id) };
+        let needs = |ids: &[&str]| Err(Refusal::NoConsent(ids.iter().map(|id| id.parse().unwrap()).collect()));
+        let expecting = |id| Seen { expected_cluster: Some("new".parse().unwrap()), ..empty(id) };
         let of_five = |id| Seen { voters: vec![1, 2, 3, 4, 5], ..old(id) };
         let alone = Seen { voters: vec![1], ..old(2) };
         let without_3 = |id| Seen { voters: vec![1, 2], ..old(id) };
@@ -249,7 +242,7 @@ mod tests {
             ("the last copy is silent", vec![old(1), expecting(2)], "b", "old", needs(&["new"])),
             ("all disks are lost", vec![expecting(1), expecting(2), expecting(3)], "b", "", fresh(&[3, 2, 1])),
         ] {
-            let consent: Vec<String> = consent.split_whitespace().map(Into::into).collect();
+            let consent: Vec<ClusterId> = consent.split_whitespace().map(|id| id.parse().unwrap()).collect();
             assert_eq!(choose(&[1, 2, 3], &seen, backup, &consent), expected, "{what}");
         }
     }
@@ -263,7 +256,8 @@ mod tests {
         let mut three = Seen { voters: vec![1, 2, 3, 4, 5], ..switched(3) };
         three.view.switched = Some(Switched { plan: Some(plan), set_aside: None });
         let seen = [uploaded(old(1)), uploaded(old(2)), three, uploaded(empty(4)), uploaded(empty(5))];
-        let targets = |seen| choose(&[1, 2, 3, 4, 5], seen, "b", &["old".into()]).map(|course| course.targets);
+        let targets =
+            |seen| choose(&[1, 2, 3, 4, 5], seen, "b", &["old".parse().unwrap()]).map(|course| course.targets);
         assert_eq!(targets(&seen), Ok(vec![2, 1, 5, 4]));
         assert_eq!(targets(&seen[2..]), Err(Refusal::OldVotersRemain(vec![1, 2])));
     }
@@ -271,17 +265,27 @@ mod tests {
     #[test]
     fn a_plan_names_only_existing_uploads_and_is_later_than_all_known_clusters() {
         const NOW_MS: u64 = 1_800_000_000_000;
-        let first = new_plan(&replicas(), &[uploaded(old(1)), uploaded(old(3))], ("b", "old"), NOW_MS, u64::MAX);
+        let first = new_plan(
+            &replicas(),
+            &[uploaded(old(1)), uploaded(old(3))],
+            ("b", &"old".parse().unwrap()),
+            NOW_MS,
+            u64::MAX,
+        );
         assert_eq!(first.members.iter().map(|it| it.incarnation).collect::<Vec<_>>(), [11, u64::MAX >> 16, 13]);
         assert_eq!(first.last_basket, NOW_MS * 1_000);
-        let forged = new_plan(&replicas(), &[], ("b", "restored-fffffffffff00000"), NOW_MS, 0);
+        let forged = new_plan(&replicas(), &[], ("b", &"restored-fffffffffff00000".parse().unwrap()), NOW_MS, 0);
         assert_eq!(forged.last_basket, first.last_basket);
-        let id = first.cluster_id.as_str();
-        let expecting = Seen { expected_cluster: Some(id.into()), ..empty(1) };
+        let id = &first.cluster_id;
+        let expecting = Seen { expected_cluster: Some(id.parse().unwrap()), ..empty(1) };
         for (seen, origin) in [(member(1, id), "old"), (expecting, "old"), (empty(1), id)] {
             for now_ms in [0, NOW_MS, NOW_MS + 1_000] {
-                let next = new_plan(&replicas(), std::slice::from_ref(&seen), ("b", origin), now_ms, 0);
-                assert!(is_restored_after(&next.cluster_id, id) && next.last_basket >= first.last_basket + 1_000_000);
+                let next =
+                    new_plan(&replicas(), std::slice::from_ref(&seen), ("b", &origin.parse().unwrap()), now_ms, 0);
+                assert!(
+                    next.cluster_id.is_restored_after(&id.parse().unwrap())
+                        && next.last_basket >= first.last_basket + 1_000_000
+                );
             }
         }
     }

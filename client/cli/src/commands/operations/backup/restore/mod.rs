@@ -23,7 +23,7 @@ use std::{
 
 use anyhow::{Context as _, Result, bail, ensure};
 use bazaar_protocol::{
-    ReplicaId,
+    ClusterId, ReplicaId,
     api::restore::{RestorePlan, SwitchRequest, UploadQuery},
     config::ClusterConfig,
 };
@@ -84,7 +84,7 @@ pub struct RestoreArgs {
     file: PathBuf,
     /// Let the replicas of this cluster set their data aside. Without this flag, the command says which id to pass.
     #[arg(long, value_name = "CLUSTER")]
-    discard_orders: Vec<String>,
+    discard_orders: Vec<ClusterId>,
 }
 
 /// One run of the command.
@@ -92,7 +92,7 @@ struct Restore<'a> {
     context: &'a Context,
     config: ClusterConfig,
     replicas: Vec<Replica>,
-    consent: Vec<String>,
+    consent: Vec<ClusterId>,
     manifest: Manifest,
 }
 
@@ -199,7 +199,7 @@ impl Restore<'_> {
     }
 
     /// Compares the backup with the `clusters` that it would replace, and says what to do before agreeing.
-    async fn ask_consent(&self, clusters: &BTreeSet<String>) -> String {
+    async fn ask_consent(&self, clusters: &BTreeSet<ClusterId>) -> String {
         let Manifest { cluster_id: origin, orders, taken_unix_s, .. } = &self.manifest;
         let mut text = format!(
             "a restore sets aside all orders that the backup lacks\n  backup:   cluster {origin}, {}, as of {}",
@@ -232,7 +232,7 @@ impl Restore<'_> {
     }
 
     /// The consent to send to a replica: the id of its own cluster, if the operator has named it.
-    fn consent_for(&self, replica: &Seen) -> Option<String> {
+    fn consent_for(&self, replica: &Seen) -> Option<ClusterId> {
         replica.view.cluster_id.clone().filter(|own| self.consent.contains(own))
     }
 

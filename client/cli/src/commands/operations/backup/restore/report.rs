@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bazaar_protocol::{
-    ReplicaId,
+    ClusterId, ReplicaId,
     api::restore::{OrderCount, RestorePlan, SetAside},
 };
 use bazaar_runtime::backup::Manifest;
@@ -15,21 +15,21 @@ use crate::output::{Report, counted, hint};
 /// The report of `bazaar restore`.
 #[derive(Debug, Serialize)]
 pub(super) struct RestoreReport {
-    cluster_id: String,
+    cluster_id: ClusterId,
     /// False if an earlier run had already done everything.
     changed: bool,
     /// The cluster of the backup, and its orders.
-    from_cluster_id: String,
+    from_cluster_id: ClusterId,
     orders: u64,
     set_aside: Vec<OldCluster>,
     /// The replicas that are not in the new cluster, each with the cluster whose data it still has, if it responds.
-    outsiders: BTreeMap<ReplicaId, Option<String>>,
+    outsiders: BTreeMap<ReplicaId, Option<ClusterId>>,
 }
 
 /// The data of one cluster that the replicas have set aside.
 #[derive(Debug, PartialEq, Serialize)]
 struct OldCluster {
-    cluster_id: String,
+    cluster_id: ClusterId,
     /// The count of the replica with the newest log, or `None` if no replica could count.
     orders: Option<OrderCount>,
     /// That replica. Its directory is enough to undo the restore.
@@ -41,7 +41,7 @@ struct OldCluster {
 
 impl RestoreReport {
     pub(super) fn new(plan: &RestorePlan, manifest: &Manifest, seen: &[Seen], changed: bool) -> Self {
-        let mut by_cluster = BTreeMap::<&str, Vec<_>>::new();
+        let mut by_cluster = BTreeMap::<&ClusterId, Vec<_>>::new();
         for Seen { view, .. } in seen {
             let switched = view.switched.as_ref().filter(|switched| switched.plan.as_ref() == Some(plan));
             if let Some(set_aside) = switched.and_then(|switched| switched.set_aside.as_ref()) {
@@ -66,7 +66,7 @@ impl RestoreReport {
 
 impl OldCluster {
     /// Combines what the replicas have set aside of one cluster.
-    fn of(cluster_id: &str, parts: &[(ReplicaId, &SetAside)], quorum: usize) -> Self {
+    fn of(cluster_id: &ClusterId, parts: &[(ReplicaId, &SetAside)], quorum: usize) -> Self {
         let counts: Vec<_> = parts.iter().filter_map(|(id, part)| Some((*id, part.orders?))).collect();
         // A longer log of an older term ends in entries that were never committed (Raft paper, section 5.4.1).
         let (newest_replica, orders) = counts.iter().copied().max_by_key(|(_, count)| count.log_end).unzip();
@@ -132,7 +132,7 @@ mod tests {
     fn the_newest_log_gives_the_count_and_only_a_majority_makes_it_exact() {
         let part = |term, index, not_in_backup| {
             let orders = Some(OrderCount { log_end: LogPosition { term, index }, total: 20, not_in_backup });
-            SetAside { cluster_id: "old".into(), directory: "d".into(), orders }
+            SetAside { cluster_id: "old".parse().unwrap(), directory: "d".into(), orders }
         };
         let corrupt = SetAside { orders: None, ..part(0, 0, 0) };
         for (parts, expected) in [
@@ -147,7 +147,7 @@ mod tests {
             ),
             (vec![corrupt], "set aside the orders of cluster old, which"),
         ] {
-            let text = OldCluster::of("old", &(1..).zip(&parts).collect::<Vec<_>>(), 2).to_text();
+            let text = OldCluster::of(&"old".parse().unwrap(), &(1..).zip(&parts).collect::<Vec<_>>(), 2).to_text();
             assert!(text.starts_with(expected), "{text}");
         }
     }
