@@ -225,7 +225,7 @@ impl HttpService {
             Some(parent) => traces::continued([&parent], create),
             // Internal listeners never start traces. Neither do probes, which would flood the collector.
             None if traces::is_on() && (!self.is_public() || matches!(path, "/livez" | "/readyz")) => Span::none(),
-            None => create(),
+            None => traces::started(create),
         }
     }
 

@@ -29,15 +29,12 @@ use crate::{
         location, open_files,
         output::{self, print_error},
     },
-    security::{
-        args::{self, SecurityArgs},
-        tls,
-    },
+    security::args::{self, SecurityArgs},
     telemetry::{
         logs::{FlushAtEnd, LOGS},
         metrics::metrics_handle,
         request_log::{SLOW_REQUEST_MS_DEFAULT, set_slow_ms},
-        traces::Traces,
+        traces::{self, Traces},
     },
 };
 
@@ -226,10 +223,8 @@ where
     let mut builder = if threads.get() == 1 { Builder::new_current_thread() } else { Builder::new_multi_thread() };
     let runtime = builder.worker_threads(threads.get()).enable_all().build().context("cannot start the runtime");
     let result = runtime.and_then(|runtime| {
-        let endpoint = common.otlp_endpoint.as_deref().filter(|endpoint| !endpoint.is_empty());
-        let traces = endpoint
-            .map(|endpoint| Traces::start(tls::http_client(), endpoint, runtime.handle().clone()))
-            .transpose()?;
+        let endpoint = traces::collector_url(common.otlp_endpoint.as_deref(), traces::variable);
+        let traces = endpoint.as_deref().map(Traces::start).transpose()?;
         common.start_logs(traces.as_ref())?;
         if let Some(endpoint) = endpoint {
             tracing::info!(endpoint, "sending traces");

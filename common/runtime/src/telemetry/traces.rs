@@ -9,9 +9,10 @@
 //! [`continued`].
 
 use std::{
+    cell::Cell,
     collections::HashMap,
     sync::{
-        Arc,
+        OnceLock,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -20,17 +21,21 @@ use std::{
 use anyhow::{Context, Result, ensure};
 pub use opentelemetry::trace::SpanContext;
 use opentelemetry::{
+    KeyValue,
     propagation::TextMapPropagator,
-    trace::{Status, TraceContextExt, TracerProvider},
+    trace::{SpanId, SpanKind, Status, TraceContextExt, TraceId, TracerProvider},
 };
 use opentelemetry_otlp::{Protocol, SpanExporter as OtlpExporter, WithExportConfig, WithHttpConfig};
 use opentelemetry_sdk::{
     Resource,
-    error::{OTelSdkError, OTelSdkResult},
+    error::OTelSdkResult,
     propagation::TraceContextPropagator,
-    trace::{SdkTracerProvider, SpanData, SpanExporter},
+    resource::EnvResourceDetector,
+    trace::{
+        Config, IdGenerator, RandomIdGenerator, SamplingDecision, SdkTracerProvider, ShouldSample, SpanData,
+        SpanExporter,
+    },
 };
-use tokio::runtime::Handle;
 use tracing::{Level, Span};
 use tracing_opentelemetry::OpenTelemetrySpanExt;
 use tracing_subscriber::{Layer, Registry, filter::filter_fn};
@@ -43,24 +48,31 @@ const HEADERS: [&str; 2] = ["traceparent", "tracestate"];
 const HEADER_BYTES_MAX: usize = 512;
 /// The maximum number of links to other traces in the span of a combined call.
 const LINKS_MAX: usize = 32;
-const EXPORT_TIMEOUT: Duration = Duration::from_secs(3);
+/// The specification's default.
+const EXPORT_TIMEOUT_MS: u64 = 10_000;
 /// How long a process waits on exit for spans to flush.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
-static IS_ON: AtomicBool = AtomicBool::new(false);
+/// The sampler that the standard variables select. Set only if this process exports traces.
+static SAMPLER: OnceLock<Box<dyn ShouldSample>> = OnceLock::new();
+
+thread_local! {
+    /// The id that [`started`] has sampled, on its way to [`SampledIds`].
+    static SAMPLED_ID: Cell<Option<TraceId>> = const { Cell::new(None) };
+}
 
 /// The headers `traceparent` and `tracestate`, by name.
 pub type TraceHeaders = HashMap<String, String>;
 
 /// Whether this process exports traces.
 pub(crate) fn is_on() -> bool {
-    IS_ON.load(Ordering::Relaxed)
+    SAMPLER.get().is_some()
 }
 
 /// The caller's span, sampled or not, according to the headers whose values `header` looks up. `None` if they are
 /// missing or invalid, or if tracing is off.
 pub(crate) fn extract<'a>(header: impl Fn(&str) -> Vec<&'a str>) -> Option<SpanContext> {
-    if !is_on() {
+    if !is_on() || header(HEADERS[0]).is_empty() {
         return None;
     }
     // A sender may split `tracestate` into several headers.
@@ -76,6 +88,35 @@ pub fn inject(parent: &SpanContext) -> TraceHeaders {
     TraceContextPropagator::new().inject_context(&context_of(parent), &mut headers);
     headers.retain(|_, value| !value.is_empty());
     headers
+}
+
+/// Creates the first span of a new trace. The sampler is asked first, because a span that the SDK discards costs as much
+/// as a cached lookup. Without a collector, the span serves only the debug log.
+pub(crate) fn started(create: impl FnOnce() -> Span) -> Span {
+    let Some(sampler) = SAMPLER.get() else { return create() };
+    let id = RandomIdGenerator::default().new_trace_id();
+    if sampler.should_sample(None, id, "", &SpanKind::Server, &[], &[]).decision == SamplingDecision::Drop {
+        return Span::none();
+    }
+    SAMPLED_ID.set(Some(id));
+    let span = create();
+    // Reading the context starts the span, so it takes the id now.
+    span.context();
+    span
+}
+
+/// Gives a new trace the id that [`started`] has sampled. A ratio sampler decides by the id, so the SDK then agrees.
+#[derive(Debug, Default)]
+struct SampledIds(RandomIdGenerator);
+
+impl IdGenerator for SampledIds {
+    fn new_trace_id(&self) -> TraceId {
+        SAMPLED_ID.take().unwrap_or_else(|| self.0.new_trace_id())
+    }
+
+    fn new_span_id(&self) -> SpanId {
+        self.0.new_span_id()
+    }
 }
 
 /// Creates the span for work that several requests share, if any of them is traced. It becomes a child of the first of
@@ -121,28 +162,25 @@ fn context_of(span: &SpanContext) -> opentelemetry::Context {
 pub(crate) struct Traces(SdkTracerProvider);
 
 impl Traces {
-    /// Sends spans to the collector at `endpoint`, which does not include the path `/v1/traces`. The SDK reads
-    /// its sampler and its batch sizes from the standard variables.
-    pub(crate) fn start(client: reqwest::ClientBuilder, endpoint: &str, runtime: Handle) -> Result<Self> {
+    /// Sends spans to `url`, from the SDK's own thread. The SDK reads its sampler, headers and batch sizes from the
+    /// standard variables. Call this outside the runtime.
+    pub(crate) fn start(url: &str) -> Result<Self> {
         // The exporter ignores credentials in the address, and logs and errors would reveal them.
         ensure!(
-            !endpoint.contains('@'),
+            !url.contains('@'),
             "the OpenTelemetry collector address must not contain credentials; put them in OTEL_EXPORTER_OTLP_HEADERS"
         );
-        let client = client.timeout(EXPORT_TIMEOUT).build().context("cannot create the HTTP client for traces")?;
-        let url = format!("{}/v1/traces", endpoint.trim_end_matches('/'));
+        let client = http_client(url).context("cannot create the HTTP client for traces")?;
         let exporter = OtlpExporter::builder().with_http().with_http_client(client).with_protocol(Protocol::HttpBinary);
-        let exporter = exporter.with_endpoint(url).with_timeout(EXPORT_TIMEOUT).build();
-        let exporter = exporter.with_context(|| format!("invalid OpenTelemetry collector address '{endpoint}'"))?;
+        let exporter = exporter.with_endpoint(url).build();
+        let exporter =
+            exporter.with_context(|| format!("cannot send traces to the OpenTelemetry collector address '{url}'"))?;
         let provider = SdkTracerProvider::builder()
-            .with_batch_exporter(OnRuntime {
-                exporter: Arc::new(exporter),
-                runtime,
-                is_failing: AtomicBool::new(false),
-            })
-            .with_resource(Resource::builder().with_service_name(process_name()).build())
+            .with_batch_exporter(CountingFailures { exporter, is_failing: AtomicBool::new(false) })
+            .with_id_generator(SampledIds::default())
+            .with_resource(resource())
             .build();
-        IS_ON.store(true, Ordering::Relaxed);
+        SAMPLER.get_or_init(|| Config::default().sampler);
         Ok(Self(provider))
     }
 
@@ -158,8 +196,7 @@ impl Traces {
 
     /// Sends the remaining spans.
     pub(crate) async fn stop(self) {
-        // The shutdown blocks until the spans are sent, so it runs on another thread. The runtime does the sending, and
-        // may have only one thread.
+        // The shutdown blocks until the spans are sent, so it runs on another thread.
         let stopping = tokio::task::spawn_blocking(move || self.0.shutdown_with_timeout(FLUSH_TIMEOUT));
         // From the outside in, the three results are those of the timeout, the thread and the shutdown itself.
         match tokio::time::timeout(FLUSH_TIMEOUT, stopping).await {
@@ -170,29 +207,63 @@ impl Traces {
     }
 }
 
-/// `OTEL_SERVICE_NAME`, or the binary name.
-fn process_name() -> String {
-    let of_binary = || Some(std::env::current_exe().ok()?.file_name()?.to_string_lossy().into_owned());
-    std::env::var("OTEL_SERVICE_NAME").ok().or_else(of_binary).unwrap_or_else(|| "bazaar".to_owned())
+/// Reads an environment variable. The specification treats an empty one as unset.
+pub(crate) fn variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
-/// Runs each export on the tokio runtime. OpenTelemetry calls the exporter on its own thread, but the HTTP client works
-/// only on the runtime.
+/// Where to send traces, given the collector's `base` URL and the standard variables. `None` turns traces off.
+pub(crate) fn collector_url(base: Option<&str>, variable: impl Fn(&str) -> Option<String>) -> Option<String> {
+    let is = |name, value| variable(name).is_some_and(|found| found.eq_ignore_ascii_case(value));
+    if is("OTEL_SDK_DISABLED", "true") || is("OTEL_TRACES_EXPORTER", "none") {
+        return None;
+    }
+    let under_base =
+        base.filter(|base| !base.is_empty()).map(|base| format!("{}/v1/traces", base.trim_end_matches('/')));
+    variable("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT").or(under_base)
+}
+
+/// The SDK's default client would ignore the variable for the CA, and fail on a host without CAs even for plain HTTP.
+fn http_client(url: &str) -> Result<reqwest::blocking::Client> {
+    let setting =
+        |name| ["TRACES_", ""].iter().find_map(|signal| variable(&format!("OTEL_EXPORTER_OTLP_{signal}{name}")));
+    // This fails only if a provider is already installed.
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    let timeout_ms = setting("TIMEOUT").and_then(|text| text.parse().ok()).unwrap_or(EXPORT_TIMEOUT_MS);
+    let mut client = reqwest::blocking::Client::builder()
+        .no_proxy()
+        .timeout((timeout_ms > 0).then(|| Duration::from_millis(timeout_ms)));
+    if let Some(file) = setting("CERTIFICATE") {
+        let pem = std::fs::read(&file).with_context(|| format!("cannot read {file}"))?;
+        client = client.tls_certs_only(reqwest::Certificate::from_pem_bundle(&pem)?);
+    } else if url.starts_with("http:") {
+        client = client.tls_certs_only([]);
+    }
+    Ok(client.build()?)
+}
+
+/// Describes this process by its binary's name and a random instance id, unless the standard variables say otherwise.
+fn resource() -> Resource {
+    let binary = std::env::current_exe().unwrap_or_default();
+    Resource::builder()
+        .with_service_name(binary.file_name().unwrap_or_default().to_string_lossy().into_owned())
+        .with_attribute(KeyValue::new("service.instance.id", RandomIdGenerator::default().new_trace_id().to_string()))
+        .with_detector(Box::new(EnvResourceDetector::new()))
+        .with_attributes(variable("OTEL_SERVICE_NAME").map(|name| KeyValue::new("service.name", name)))
+        .build()
+}
+
+/// An exporter that counts every failure, and logs the first in a row.
 #[derive(Debug)]
-struct OnRuntime {
-    exporter: Arc<OtlpExporter>,
-    runtime: Handle,
+struct CountingFailures {
+    exporter: OtlpExporter,
     /// Whether the last export has failed.
     is_failing: AtomicBool,
 }
 
-impl SpanExporter for OnRuntime {
-    /// Sends a batch of spans in a task on the tokio runtime, and waits for it. Every failure is counted, and the
-    /// first in a row is logged.
+impl SpanExporter for CountingFailures {
     async fn export(&self, batch: Vec<SpanData>) -> OTelSdkResult {
-        let exporter = Arc::clone(&self.exporter);
-        let sent = self.runtime.spawn(async move { exporter.export(batch).await }).await;
-        let result = sent.unwrap_or_else(|error| Err(OTelSdkError::InternalFailure(error.to_string())));
+        let result = self.exporter.export(batch).await;
         let was_failing = self.is_failing.swap(result.is_err(), Ordering::Relaxed);
         if let Err(error) = &result {
             TRACE_EXPORT_FAILURES.counter().increment(1);
@@ -203,12 +274,8 @@ impl SpanExporter for OnRuntime {
         result
     }
 
-    /// Passes the description of this process, such as its name, to the exporter. OpenTelemetry calls this before the
-    /// first export, when the exporter is not shared yet.
     fn set_resource(&mut self, resource: &Resource) {
-        if let Some(exporter) = Arc::get_mut(&mut self.exporter) {
-            exporter.set_resource(resource);
-        }
+        self.exporter.set_resource(resource);
     }
 }
 
@@ -220,7 +287,7 @@ mod tests {
 
     #[test]
     fn a_trace_and_its_state_reach_the_next_process_unless_they_are_invalid_or_too_long() {
-        IS_ON.store(true, Ordering::Relaxed);
+        SAMPLER.get_or_init(|| Config::default().sampler);
         let unsampled = SAMPLED.replace("-01", "-00");
         let long = vec![format!("a={}", "x".repeat(200)); 3].join(",");
         for (parent, state, expected) in [
@@ -237,12 +304,26 @@ mod tests {
         }
     }
 
-    #[tokio::test]
-    async fn a_collector_address_with_a_password_is_refused_without_repeating_it() {
+    #[test]
+    fn a_collector_address_with_a_password_is_refused_without_repeating_it() {
         for url in ["http://me:secret@collector:4318", "http://me:secret word@collector", "me:secret@collector"] {
-            let error = Traces::start(crate::security::tls::http_client(), url, Handle::current()).unwrap_err();
+            let error = Traces::start(url).unwrap_err();
             let error = format!("{error:#}");
             assert!(error.contains("OTEL_EXPORTER_OTLP_HEADERS") && !error.contains("secret"), "{error}");
+        }
+    }
+
+    #[test]
+    fn the_standard_variables_choose_the_collector_or_turn_traces_off() {
+        for (base, name, value, expected) in [
+            (Some("http://a/"), "OTEL_SDK_DISABLED", "false", Some("http://a/v1/traces")),
+            (Some("http://a"), "OTEL_SDK_DISABLED", "TRUE", None),
+            (Some("http://a"), "OTEL_TRACES_EXPORTER", "none", None),
+            (Some(""), "OTEL_TRACES_EXPORTER", "otlp", None),
+            (Some("http://a"), "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "http://b/c", Some("http://b/c")),
+            (None, "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "http://b", Some("http://b")),
+        ] {
+            assert_eq!(collector_url(base, |wanted| (wanted == name).then(|| value.into())).as_deref(), expected);
         }
     }
 }
