@@ -1,12 +1,25 @@
-from collections.abc import Iterator
+import logging
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
+from dataclasses import dataclass
+from decimal import Decimal
+from typing import Literal
 
 import payments
 from stock_bazaar import Bazaar, Rejected, response_info
-from stock_bazaar.types import Line
+from stock_bazaar.types import Basket, Line
 
 bazaar = Bazaar("http://127.0.0.1:8080")
 HOLD_SECONDS = 15 * 60
+CART = "cart"  # The reference that tells a cart from the account's other holds.
+
+
+@dataclass(frozen=True)
+class Outcome:
+    payment_id: str
+    status: Literal["pending", "paid", "voided", "refunded"]
+    orders: tuple[int, ...] = ()  # What to ship. Empty unless paid.
+    reason: str | None = None  # Why it was voided.
 
 
 @contextmanager
@@ -21,50 +34,77 @@ def until_conflict() -> Iterator[None]:
 
 def find_hold(account: str) -> int | None:
     """Returns the open hold of the account's cart. If two tabs have each created one, the older one stays."""
-    holds = [hold["id"] for hold in bazaar.list_baskets(account=account) if hold.get("reference") == "cart"]
+    holds = [hold["id"] for hold in bazaar.list_baskets(account=account) if hold.get("reference") == CART]
     for duplicate in holds[1:]:
         with until_conflict():
             bazaar.cancel_basket(duplicate)
     return holds[0] if holds else None
 
 
-def start_checkout(account: str, cart: dict[str, int]) -> str | None:
-    """Holds exactly this cart, or raises Rejected. Returns the payment page, or None if the cart is empty."""
+def hold_cart(account: str, cart: Mapping[str, int | str]) -> Basket | None:
+    """Holds exactly this cart, or raises Rejected. Returns None if it is empty.
+
+    A quantity may be a form's text, and 0 or a blank removes the line. Text that is no integer raises ValueError."""
+    quantities = {name: int(str(cart[name]).strip() or 0) for name in sorted(cart)}
+    # Take only names and quantities from the customer, because a line can also set its price.
+    lines: list[Line] = [{"name": name, "type": "buy", "quantity": units} for name, units in quantities.items() if units]
     hold_id = find_hold(account)
-    if not cart:
+    if not lines:
         if hold_id:
             with until_conflict():  # It may just have expired, or been paid in another tab.
                 bazaar.cancel_basket(hold_id)
         return None
-    # Take only names and quantities from the customer, because a line can also set its price.
-    lines: list[Line] = [{"name": name, "type": "buy", "quantity": cart[name]} for name in sorted(cart)]
     if not hold_id:
         try:
-            bazaar.create_basket({"lines": lines, "account": account, "reference": "cart", "hold_seconds": HOLD_SECONDS})
+            new = bazaar.create_basket({"lines": lines, "account": account, "reference": CART, "hold_seconds": HOLD_SECONDS})
+            hold_id = find_hold(account) or new["id"]
         except Rejected:
-            if not find_hold(account):  # After a double click, the first request has the units.
+            hold_id = find_hold(account)  # After a double click, the first request has the units.
+            if not hold_id:
                 raise
-        return start_checkout(account, cart)
-    hold = bazaar.change_basket(hold_id, {"lines": lines, "hold_seconds": HOLD_SECONDS})
-    return payments.authorize(round(hold["total"] * 100), hold_id, hold["version"], response_info(hold).cluster_id)
+    return bazaar.change_basket(hold_id, {"lines": lines, "hold_seconds": HOLD_SECONDS})
 
 
-def finish_checkout(payment_id: str) -> list[int]:
-    """Runs for each webhook, and when the customer returns. Returns the numbers of the orders to ship."""
+def start_payment(hold: Basket, amount: Decimal) -> str | Outcome:
+    """Returns the page on which the customer pays `amount` for a result of `hold_cart`.
+
+    Providers refuse an amount of zero, so a free cart gets its outcome at once."""
+    basket, version, cluster = hold["id"], hold["version"], response_info(hold).cluster_id
+    if amount == 0:
+        return confirm(f"free-{cluster}-{basket}-{version}", basket, version, cluster)
+    return payments.authorize(amount, basket, version, cluster)
+
+
+def finish_checkout(payment_id: str) -> Outcome:
+    """Runs for each webhook, and when the customer returns."""
     payment = payments.get(payment_id)
     if not payment.was_authorized:
-        return []
-    basket = None
-    with until_conflict():
-        key = f"confirm/{payment.id}"
-        basket = bazaar.confirm_basket(payment.basket, {"version": payment.version}, key=key, cluster_id=payment.cluster)
-    if basket is None:
+        return Outcome(payment.id, "pending")
+    outcome = confirm(payment.id, payment.basket, payment.version, payment.cluster)
+    if payment.is_refunded:
+        return Outcome(payment.id, "refunded") if outcome.status == "paid" else outcome
+    if outcome.status == "voided":
         payments.void(payment.id)
-    elif payments.capture(payment.id):
-        return basket["orders"]
-    else:
+    elif not payments.capture(payment.id):
         take_back(payment)
-    return []
+        return voided(payment.id, "capture_failed")
+    return outcome
+
+
+def confirm(payment_id: str, basket: int, version: int, cluster: str | None) -> Outcome:
+    """Decides once whether this payment gets the goods. The caller must still capture or void it."""
+    try:
+        sold = bazaar.confirm_basket(basket, {"version": version}, key=f"confirm/{payment_id}", cluster_id=cluster)
+    except Rejected as error:
+        if error.error["code"] != 409:
+            raise
+        return voided(payment_id, error.kind)
+    return Outcome(payment_id, "paid", tuple(sold["orders"]))
+
+
+def voided(payment_id: str, reason: str) -> Outcome:
+    logging.warning("payment %s buys nothing: %s", payment_id, reason)
+    return Outcome(payment_id, "voided", reason=reason)
 
 
 def take_back(payment: payments.Payment) -> None:

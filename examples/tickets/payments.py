@@ -1,7 +1,7 @@
 """A fake payment provider, so that the shop runs without an account. stripe_payments.py has the same calls for Stripe.
 
-The checkout needs only the first four functions. The others play the provider itself: its payment page, its refunds and
-its webhooks. The database is the provider's too; the shop has none.
+The checkout needs only the first four functions, whose contract is in docs/guides/shop.md. The others play the provider
+itself: its payment page, its refunds and its webhooks. The database is the provider's too; the shop has none.
 """
 
 import logging
@@ -11,6 +11,7 @@ import time
 from collections.abc import Callable
 from contextlib import closing
 from dataclasses import dataclass
+from decimal import Decimal
 from pathlib import Path
 from typing import Any
 
@@ -31,9 +32,16 @@ class Payment:
         """Stays true afterwards, so that the checkout can finish what a crashed handler has begun."""
         return self.status not in ("open", "declined")
 
+    @property
+    def is_refunded(self) -> bool:
+        return self.status == "refunded"
 
-def authorize(cents: int, basket: int, version: int, cluster: str | None) -> str:
+
+def authorize(amount: Decimal, basket: int, version: int, cluster: str | None) -> str:
     """Returns the page on which the customer authorizes this amount. Here, a page is the id of its payment."""
+    cents = int(amount * 100)
+    if cents <= 0 or cents != amount * 100:
+        raise ValueError(f"cannot charge {amount} dollars")
     id = f"pay_{secrets.token_hex(16)}"
     run_sql("INSERT INTO payments (id, cents, basket, version, cluster) VALUES (?, ?, ?, ?, ?)", id, cents, basket, version, cluster)
     return id

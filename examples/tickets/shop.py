@@ -7,6 +7,7 @@ import os
 import secrets
 import threading
 import time
+from contextlib import suppress
 from datetime import datetime, timedelta
 from pathlib import Path
 
@@ -41,21 +42,27 @@ def own_account() -> str:
     return account_of(request.cookies.get("visitor") or abort(403))
 
 
-def bookings_of(account: str) -> list[tuple[Basket, Payment]]:
-    """The purchases of a customer, newest first."""
+def bookings_of(account: str) -> list[tuple[Basket, Payment | None]]:
+    """The purchases of a customer, newest first. Free tickets have no payment."""
     orders = checkout.bazaar.list_orders(account=account, name=STOCK)
     ids = sorted({order["basket"] for order in orders if "basket" in order}, reverse=True)
-    return [(checkout.bazaar.get_basket(id), payment) for id in ids for payment in payments.captured_for(id)]
+    bookings: list[tuple[Basket, Payment | None]] = []
+    for basket in map(checkout.bazaar.get_basket, ids):
+        bookings += [(basket, paid) for paid in payments.captured_for(basket["id"])] if basket["total"] else [(basket, None)]
+    return bookings
 
 
-def receive(payment_id: str) -> list[int]:
-    """Handles a webhook. If this raises, the provider sends it again."""
-    orders = checkout.finish_checkout(payment_id)
-    payment = payments.get(payment_id)
+def receive(payment_id: str) -> checkout.Outcome:
+    """Handles a webhook. If this raises, the provider sends it again. The page lists the tickets, so nothing is shipped."""
+    outcome = checkout.finish_checkout(payment_id)
     # Whoever has refunded the payment, its tickets go back on sale.
-    if payment.status == "refunded":
-        checkout.take_back(payment)
-    return orders
+    if outcome.status == "refunded":
+        checkout.take_back(payments.get(payment_id))
+    return outcome
+
+
+def show(outcome: checkout.Outcome) -> Response:
+    return redirect(f"/?voided={outcome.reason}" if outcome.status == "voided" else "/", 303)
 
 
 @app.get("/")
@@ -82,22 +89,25 @@ def submit_cart() -> Response:
     quantity = request.form.get("quantity", type=int)
     if quantity not in (0, *QUANTITIES):
         abort(400)
-    payment_page = checkout.start_checkout(own_account(), {STOCK: quantity} if quantity else {})
-    return redirect(f"/provider/{payment_page}" if payment_page else "/", 303)
+    hold = checkout.hold_cart(own_account(), {STOCK: quantity or 0})
+    if not hold:
+        return redirect("/", 303)
+    # This shop has one form, whose button both reserves and pays.
+    started = checkout.start_payment(hold, hold["total"])
+    return redirect(f"/provider/{started}", 303) if isinstance(started, str) else show(started)
 
 
 @app.get("/return/<payment_id>")
 def come_back(payment_id: str) -> Response:
     """Finishes the purchase at once, because the webhook may arrive only after the hold has expired."""
-    orders = receive(known_payment(payment_id).id)
-    return redirect("/" if orders else "/?problem=not_charged", 303)
+    return show(receive(known_payment(payment_id).id))
 
 
 @app.post("/bookings/<payment_id>/refund")
 def refund(payment_id: str) -> Response:
     """Refunds first: the provider's webhook then returns the tickets, even if the shop crashes here. This order is safe
     because nobody can resell a ticket, so its return cannot fail."""
-    if not any(payment.id == payment_id for _, payment in bookings_of(own_account())):
+    if not any(payment and payment.id == payment_id for _, payment in bookings_of(own_account())):
         abort(404)
     payments.refund(payment_id)
     receive(payment_id)
@@ -113,7 +123,10 @@ def provider_page(payment_id: str) -> Response | str:
     payment = known_payment(payment_id)
     if payment.was_authorized:
         return redirect(f"/return/{payment.id}", 303)
-    return render_template("provider.html", payment=payment, cards=CARDS)
+    hold = None
+    with suppress(BazaarError):  # The customer can pay without seeing the deadline.
+        hold = checkout.bazaar.get_basket(payment.basket, timeout=3)
+    return render_template("provider.html", payment=payment, hold=hold, cards=CARDS)
 
 
 def known_payment(payment_id: str) -> Payment:
@@ -140,7 +153,7 @@ def failed(error: BazaarError) -> Response:
         return redirect(f"/?problem={kind}", 303)
     # The outcome may be unknown, but every request of this shop is safe to send again.
     logging.warning("cannot handle %s: %s", request.path, error)
-    return make_response("We cannot do that right now. Please reload this page in a moment.", 503)
+    return make_response(render_template("unavailable.html"), 503)
 
 
 def keep_working() -> None:

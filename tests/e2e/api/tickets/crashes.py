@@ -78,7 +78,7 @@ def box_office_returns(buyer):
 
 
 def ask_for_too_many(buyer):
-    rejection(lambda: checkout.start_checkout(buyer.account, {"Ticket": 10**9}))
+    rejection(lambda: checkout.hold_cart(buyer.account, {"Ticket": 10**9}))
 
 
 def work_with_a_wrong_token(buyer):
@@ -165,64 +165,9 @@ for earlier, step, expected in STORIES:
     else:
         raise AssertionError("a step has more lines than were tried")
     wait_until(lambda: work(buyer) or are_webhooks_done())
-for function in [checkout.until_conflict.__wrapped__, checkout.find_hold, checkout.start_checkout, checkout.finish_checkout]:
+for function in [checkout.until_conflict.__wrapped__, checkout.find_hold, checkout.hold_cart, checkout.finish_checkout, checkout.confirm]:
     body = {line for _, line in dis.findlinestarts(function.__code__)} - {None, function.__code__.co_firstlineno}
     spared = {f"checkout.py {line}" for line in body} - set(KILLED_AT.read_text().splitlines())
     assert not spared, f"no process was killed at {spared}"
 print("kills:", kills)
 check_books(payer_of)
-
-
-def finish(page):
-    payments.pay(page)
-    return checkout.finish_checkout(page), payments.get(page).status
-
-
-for name in "A", "B", "Last":
-    catalog.change_stock({"action": "list", "name": name, "price": 5, "quantity": 2})
-
-# Three carts have the same total, and all are paid. Only the newest one counts.
-pages = [checkout.start_checkout("tabs", {name: 1}) for name in "ABA"]
-assert [finish(page)[1] for page in pages * 2] == ["voided", "voided", "captured"] * 2
-assert [(order["name"], order["type"]) for order in bazaar.list_orders(account="tabs")] == [("A", "buy")]
-
-# A double click on the last units gives two pages, and a rejected cart leaves both valid.
-for _ in range(10):
-    checkout.start_checkout("ada", {})
-    double_click = lambda _: checkout.start_checkout("ada", {"Last": 2})
-    assert not any([was_killed(pid) for pid in [in_new_process(double_click, None) for _ in range(2)]])
-page = checkout.start_checkout("ada", {"Last": 2})
-assert rejection(lambda: checkout.start_checkout("ada", {"Last": 3}))["available"] == 2
-
-# A count leaves one of her two units. Her payment is voided, and she gets no further page for two.
-catalog.change_stock({"action": "set", "name": "Last", "on_hand": 1})
-assert finish(page) == ([], "voided")
-assert rejection(lambda: checkout.start_checkout("ada", {"Last": 2}))["available"] == 1
-assert finish(checkout.start_checkout("ada", {"Last": 1}))[1] == "captured"
-
-# A handler confirms and crashes. Then the box office takes the goods back, and the authorization lapses.
-payment = payments.get(checkout.start_checkout("eve", {"A": 1}))
-payments.pay(payment.id, "lapsing")
-bazaar.confirm_basket(payment.basket, {"version": payment.version}, key=f"confirm/{payment.id}")
-bazaar.return_basket(payment.basket)
-assert finish(payment.id) == ([], "voided")
-
-# The same, but the customer has sold the goods. The shop must learn that they were never paid.
-catalog.change_stock({"action": "list", "name": "Resold", "price": 5, "quantity": 1, "sellers": "owners"})
-payment = payments.get(checkout.start_checkout("mallory", {"Resold": 1}))
-payments.pay(payment.id, "lapsing")
-bazaar.confirm_basket(payment.basket, {"version": payment.version}, key=f"confirm/{payment.id}")
-bazaar.create_basket({"account": "mallory", "lines": [{"name": "Resold", "type": "sell", "quantity": 1}]})
-assert rejection(lambda: finish(payment.id))["index"] == 0
-
-# One tab empties the cart just as another one pays for it.
-page = checkout.start_checkout("eve", {"A": 1})
-assert finish(page)[1] == "captured"
-with patch.object(checkout, "find_hold", return_value=payments.get(page).basket):
-    assert checkout.start_checkout("eve", {}) is None
-
-# A payment from before a restore or a reset names a basket and a version that now belong to another purchase.
-own = payments.get(checkout.start_checkout("bob", {"B": 1}))
-earlier = payments.authorize(1, own.basket, own.version, "an-earlier-cluster")
-assert rejection(lambda: finish(earlier))["kind"] == "wrong_cluster"
-assert (payments.get(earlier).status, finish(own.id)[1]) == ("authorized", "captured")

@@ -62,18 +62,18 @@ async fn each_customer_in_a_rush_pays_for_exactly_their_tickets() -> Result<()> 
 
 #[tokio::test]
 #[cfg_attr(not(all(feature = "python", feature = "root", feature = "ipv6")), ignore = "needs Python, root and IPv6")]
-async fn the_checkout_has_valid_types_and_works_with_an_emulator_of_stripe() -> Result<()> {
+async fn the_checkout_has_valid_types_and_passes_all_scenarios_with_both_providers() -> Result<()> {
     let cluster = prepare_shop("1", "mypy stripe==17.2.0 localstripe==1.15.10").await?;
     wait_installed(shell(&cluster, "types", r#"venv/bin/mypy --strict "$project"/examples/tickets/*.py"#)?).await?;
     // The namespace needs a cluster of its own, which ends with the script.
     let commands = format!(
         r#"export project; exec unshare --net --pid --mount-proc --kill-child bash -ec 'ip link set lo up
             "$0" --config "$project/config/cluster.toml" cluster start --data inner
-            {} http://127.0.0.1:8080 http://127.0.0.1:8087' '{}'"#,
-        python("with_stripe.py"),
+            {} http://127.0.0.1:8080 http://127.0.0.1:8087 "$0"' '{}'"#,
+        python("scenarios.py"),
         binary("bazaar").display(),
     );
-    wait_success(shell(&cluster, "stripe", &commands)?).await.map(drop)
+    wait_installed(shell(&cluster, "scenarios", &commands)?).await.map(drop)
 }
 
 #[tokio::test]
@@ -91,6 +91,7 @@ async fn the_example_shop_keeps_the_tickets_of_a_buyer_who_comes_back_from_anoth
     };
     page.go(&url).await?;
     press("reserve", "asks for $49.00").await?;
+    page.wait_for_text("main", "Pay within").await?;
     press("pay", "$49.00 paid").await?;
 
     press("reserve", "asks for $49.00").await?;
