@@ -11,9 +11,9 @@ use bazaar_order_raft::{
     network::messages::{Appended, PeerHello, PeerStatus, ToPeer},
     raft::{formats::Plain, types::TypeConfig},
 };
-use bazaar_protocol::{ErrorKind, internal::*, query::QueryResult};
+use bazaar_protocol::{ErrorKind, internal::*, query::*};
 use bazaar_runtime::link::{Frame, Hello};
-use bazaar_shop::{Command, basket::BasketState, codec, feed::EventType};
+use bazaar_shop::{Command, basket::BasketState, codec, feed::EventType, filter::OpenHolds};
 use openraft::raft::{SnapshotResponse, TransferLeaderResponse, VoteResponse};
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -45,6 +45,11 @@ fn samples<T: Serialize + DeserializeOwned>(name: &str, frozen: &str) -> Vec<Str
     lines
 }
 
+/// The lines for the output of a query, which travels inside a [`QueryResult`].
+fn output<Q: TypedQuery>(variant: &str, frozen: &str) -> Vec<String> {
+    samples::<Q::Output>(&format!("OutputOf{variant}"), frozen)
+}
+
 /// The lines for an `open_enum`, which is sent as a bare number.
 fn names<T: Serialize + DeserializeOwned + Display>(name: &str) -> Vec<String> {
     let values = (0_usize..).map_while(|position| codec::decode::<T>(&codec::encode(&position)).ok());
@@ -60,6 +65,18 @@ fn every_message_keeps_its_frozen_bytes() {
         samples::<StatusReport>("StatusReport", frozen),
         samples::<Submitted>("Submitted", frozen),
         samples::<QueryResult>("QueryResult", frozen),
+        output::<OrderByNumber>("Order", frozen),
+        output::<OutcomeByKey>("Outcome", frozen),
+        output::<OrdersAfter>("Orders", frozen),
+        output::<NewestOrder>("Newest", frozen),
+        output::<StocksFrom>("Stocks", frozen),
+        output::<FindOrders>("Find", frozen),
+        output::<BasketById>("Basket", frozen),
+        output::<OpenHolds>("Holds", frozen),
+        output::<PositionsOf>("Positions", frozen),
+        output::<StocksChangedAfter>("Changed", frozen),
+        output::<RejectedLinesOf>("Rejected", frozen),
+        output::<FindEvents>("Events", frozen),
         samples::<Refusal>("Refusal", frozen),
         samples::<CatalogToReplica>("CatalogToReplica", frozen),
         samples::<ReplicaToCatalog>("ReplicaToCatalog", frozen),
@@ -78,6 +95,10 @@ fn every_message_keeps_its_frozen_bytes() {
         vec![format!("Extensible = {}", hex(&codec::Extensible((7_u8, true))))],
     ]
     .concat();
+    for query in current.iter().flat_map(|line| line.split(' ')).filter_map(|word| word.strip_prefix("Query::")) {
+        let name = format!("OutputOf{query} ");
+        assert!(current.iter().any(|line| line.starts_with(&name)), "add the output of Query::{query} to this test");
+    }
     let is_kept = |old: &str| {
         let may_grow = EXTENSIBLE.iter().any(|name| old.starts_with(name));
         current.iter().any(|new| new == old || may_grow && new.starts_with(old))
