@@ -25,11 +25,12 @@ FROM debian:bookworm-slim
 # Volumes belong to this user id. Without these lines the package would choose any free one.
 RUN groupadd --gid 10001 bazaar \
     && useradd --uid 10001 --gid bazaar --no-create-home --home-dir /var/lib/bazaar --shell /usr/sbin/nologin bazaar
-# The base image would exclude the docs and third-party licences. curl is for the unpublished admin ports.
+# The base image would exclude the docs and third-party licences. curl is for the unpublished admin ports, and the
+# CAs are for a trace collector.
 RUN --mount=from=packages,target=/packages \
     apt-get update \
     && apt-get install --yes --no-install-recommends \
-        --option 'Dpkg::Options::=--path-include=/usr/share/doc/stock-bazaar/*' /packages/*.deb curl \
+        --option 'Dpkg::Options::=--path-include=/usr/share/doc/stock-bazaar/*' /packages/*.deb ca-certificates curl \
     && rm -rf /var/lib/apt/lists/*
 # For compose.yaml. A new volume gets the owner of the directory on which it is mounted.
 RUN install --directory --owner=bazaar --group=bazaar /data/order-1 /data/order-2 /data/order-3 /data/catalog

@@ -109,6 +109,9 @@ def voided(payment_id: str, reason: str) -> Outcome:
 
 def take_back(payment: payments.Payment) -> None:
     """Puts the goods of a payment back on sale. Raises if the customer no longer has them."""
+    # Only the payment that bought the basket may return it. After a restore or a reset, that can be another one.
+    if confirm(payment.id, payment.basket, payment.version, payment.cluster).status != "paid":
+        return
     try:
         bazaar.return_basket(payment.basket, key=f"return/{payment.id}")
     except Rejected as error:

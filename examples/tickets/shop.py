@@ -151,7 +151,7 @@ def failed(error: BazaarError) -> Response:
     if isinstance(error, Rejected) and error.error["code"] == 409:
         kind = error.error["lines"][0]["kind"] if "lines" in error.error else error.kind
         return redirect(f"/?problem={kind}", 303)
-    # The outcome may be unknown, but every request of this shop is safe to send again.
+    # The outcome may be unknown, but no request of this shop charges twice if it is sent again.
     logging.warning("cannot handle %s: %s", request.path, error)
     return make_response(render_template("unavailable.html"), 503)
 

@@ -117,7 +117,7 @@ pub async fn run(
         dialer: Dialer::new(tls.connector(), Identity::Frontend, Identity::Catalog, config.catalog.service.to_string()),
         queue,
         public: public_address,
-        renew_every: config.leases.renew_every(),
+        leases: config.leases,
         // Wake the order streams early, because a stock changes with a new event.
         on_change: Box::new(move || woken.wake()),
     };

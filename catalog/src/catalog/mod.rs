@@ -141,6 +141,7 @@ impl Catalog {
 
     /// Records a lease granted by the leader. Its duration is measured from `asked_at`, when the catalog requested it.
     pub(crate) fn lease_granted(&self, asked_at: MonotonicTime, grant: LeaseGrant) {
+        let grant = LeaseGrant { duration: self.leases.accepted(grant.duration), ..grant };
         self.update(|mirror, _, now| mirror.lease_granted(asked_at, grant, now));
     }
 

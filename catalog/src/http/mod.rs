@@ -77,6 +77,7 @@ async fn connect(State(app): State<AppState>, request: Request) -> Result<Respon
         ));
     };
     let hello = Hello::<CacheHello>::of(&request, Identity::Catalog, &cluster)?;
+    hello.check_version(app.replicas.directory().leader().map_or(0, |(_, report)| report.cluster_version))?;
     let (response, link) = hello.accept(&cluster);
     app.catalog.serve_frontend(hello.details, link)?;
     Ok(response)

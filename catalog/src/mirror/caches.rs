@@ -30,7 +30,7 @@ pub(super) struct RemoteCache {
     pub(super) lease_end: MonotonicTime,
     /// The stocks that the cache may hold: those that were sent to it and not invalidated since.
     pub(super) stocks: BTreeSet<StockName>,
-    /// PendingInvalidation invalidations, oldest first, excluding the `expired` ones.
+    /// Unacknowledged invalidations, oldest first, excluding the `expired` ones.
     unacknowledged: VecDeque<PendingInvalidation>,
     /// The number of earlier unacknowledged invalidations whose leases have expired.
     expired: u64,

@@ -306,7 +306,7 @@ impl Cluster {
         Self::with_leases(TTL_MS, LONG_LEASE_MS).await
     }
 
-    /// `ttl_ms` is the catalog's silence and the longest lease that it grants. The leader grants it `lease_ms`.
+    /// `ttl_ms` is the catalog's silence and the longest lease that it grants. It shortens its own to `lease_ms`.
     pub(crate) async fn with_leases(ttl_ms: u64, lease_ms: u64) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let leader = Arc::new(FakeLeader {
@@ -314,7 +314,7 @@ impl Cluster {
             links: Mutex::default(),
             cluster_id: Mutex::new("c1".into()),
             grants: AtomicBool::new(true),
-            lease: Duration::from_millis(lease_ms),
+            lease: Duration::from_millis(LONG_LEASE_MS),
             stocks: Mutex::default(),
             committed: AtomicU64::new(0),
             confirmed: Mutex::default(),
@@ -333,6 +333,7 @@ impl Cluster {
             )
         };
         let mut config = ClusterConfig::parse(&replica(3, &*leader.address)).unwrap();
+        config.leases.grant_ms_max = lease_ms;
         config.leases.ttl_ms = ttl_ms;
         config.leases.renew_ms = 50;
         Self { leader, config, stocks: STOCKS.into() }

@@ -17,16 +17,19 @@ pub struct ClusterId(Arc<str>);
 
 impl ClusterId {
     /// The id of a new cluster, from a number that no other cluster has.
+    #[cfg(feature = "internal")]
     pub fn new(unique: u64) -> Self {
         Self(format!("bazaar-{unique:016x}").into())
     }
 
     /// A stand-in for an id that corruption has destroyed.
+    #[cfg(feature = "internal")]
     pub fn unknown(unique: u64) -> Self {
         Self(format!("unknown-{unique:x}").into())
     }
 
     /// The id of a cluster that is restored at `unix_ms`.
+    #[cfg(feature = "internal")]
     pub fn restored(unix_ms: u64, random: u64) -> Self {
         Self(format!("{RESTORED}{unix_ms:0TIME_DIGITS$x}{:05x}", random & 0xf_ffff).into())
     }

@@ -12,6 +12,7 @@ use std::{
 
 use bazaar_protocol::{
     ClusterId, MonotonicTime,
+    config::LeaseConfig,
     internal::{
         CacheHello, CatalogToFrontend, FETCHES_MAX, FrontendToCatalog, InvalidatedStocks, Reading, Serving, Wait,
     },
@@ -50,7 +51,7 @@ pub(crate) struct LinkTask {
     pub(crate) queue: mpsc::Receiver<QueuedFetch>,
     /// The address of the public listener.
     pub(crate) public: SocketAddr,
-    pub(crate) renew_every: Duration,
+    pub(crate) leases: LeaseConfig,
     /// Called whenever the catalog reports that a stock is changing or has changed.
     pub(crate) on_change: Box<dyn Fn() + Send + Sync>,
 }
@@ -94,7 +95,7 @@ impl LinkTask {
     async fn serve(&mut self, link: &mut CatalogLink, knows_cluster: bool) {
         let lookups = &self.lookups;
         let wants_lease = knows_cluster && lookups.is_on();
-        let mut renewals = ticks(self.renew_every);
+        let mut renewals = ticks(self.leases.renew_every());
         let mut in_flight = VecDeque::new();
         // The lookups that wait for an announced entry. The catalog ends each wait within about one lease.
         let mut waiting: HashMap<Wait, Vec<QueuedFetch>> = HashMap::new();
@@ -125,7 +126,7 @@ impl LinkTask {
                         let asked_at = MonotonicTime::from_origin(asked_at);
                         lookups.catalog.routing().responded(asked_at, serving, lookups.clock.now());
                         if let Some(duration) = lease {
-                            lookups.change(|cache, now| cache.renewed(asked_at, duration, now));
+                            lookups.change(|cache, now| cache.renewed(asked_at, self.leases.accepted(duration), now));
                         }
                         lookups.is_refused.store(wants_lease && lease.is_none(), Ordering::Relaxed);
                     }
@@ -256,7 +257,11 @@ mod tests {
                 dialer: Dialer::new(Connector::default(), Identity::Frontend, Identity::Catalog, address.to_string()),
                 queue,
                 public: address,
-                renew_every: WAIT_MAX,
+                leases: LeaseConfig {
+                    renew_ms: WAIT_MAX.as_millis() as u64,
+                    grant_ms_max: u64::MAX,
+                    ..LeaseConfig::default()
+                },
                 on_change: Box::new(|| {}),
             };
             tokio::spawn(task.run(CancellationToken::new()));

@@ -21,7 +21,7 @@ use bazaar_runtime::{
     process::open_files,
     security::{agreement::Comparison, tls::Identity},
 };
-use bazaar_shop::{Operation, codec::Extensible, version::ClusterVersion};
+use bazaar_shop::{Operation, codec::Extensible, version};
 use futures::{StreamExt, stream::FuturesUnordered};
 use tokio_util::sync::CancellationToken;
 use utoipa_axum::router::OpenApiRouter;
@@ -56,7 +56,7 @@ pub(super) fn routes(replica: Arc<Replica>, tls: &Tls, closing: CancellationToke
 async fn accept_catalog(State(links): State<Arc<Links>>, request: Request) -> Result<Response, ApiFailure> {
     let replica = &links.replica;
     let hello = Hello::<CatalogHello>::of(&request, Identity::Replica(replica.view.id()), replica.view.cluster_id())?;
-    admit_version(&links.replica, hello.binary_version)?;
+    hello.check_version(replica.state.cluster_version())?;
     let (response, link) = hello.accept(replica.view.cluster_id());
     replica.catalog.connect(hello.details.incarnation, link)?;
     Ok(response)
@@ -68,7 +68,7 @@ async fn accept_client(State(links): State<Arc<Links>>, request: Request) -> Res
     // Record which cluster the caller expects, before the next line can reject the caller for expecting another one.
     replica.node.claims.note(&request, replica.view.id());
     let hello = Hello::<ClientHello>::of(&request, Identity::Replica(replica.view.id()), replica.view.cluster_id())?;
-    admit_version(&links.replica, hello.binary_version)?;
+    hello.check_version(replica.state.cluster_version())?;
     let Some(slot) = links.slots.try_take_one(&Client::current()) else {
         return Err(ApiFailure::new(ErrorKind::Overloaded, "too many frontends are connected"));
     };
@@ -79,11 +79,6 @@ async fn accept_client(State(links): State<Arc<Links>>, request: Request) -> Res
         drop(slot);
     }));
     Ok(response)
-}
-
-/// Records the release of a linked process, and fails if it is too old for the cluster.
-fn admit_version(replica: &Replica, binary: ClusterVersion) -> Result<(), ApiError> {
-    replica.node.client_versions.admit(binary, replica.state.cluster_version(), Instant::now())
 }
 
 /// A frontend or the catalog, at the other end of one link.
@@ -120,10 +115,14 @@ impl LinkedClient {
                 self.replica.frontends.heard();
             }
             match message {
-                ToReplica::CheckHealth { frontend, warnings, fingerprints } => {
-                    if admit_version(&self.replica, hello.binary_version).is_err() {
+                ToReplica::CheckHealth { frontend, mut warnings, fingerprints } => {
+                    if hello.check_version(self.replica.state.cluster_version()).is_err() {
                         // Its next handshake tells it why.
                         break LinkState::Silent;
+                    }
+                    self.replica.node.client_versions.heard(hello.binary_version, Instant::now());
+                    if hello.binary_version < version::NEWEST {
+                        warnings.push("it runs an older release than the replicas; upgrade it".into());
                     }
                     public = frontend.filter(|_| self.who == Identity::Frontend).or(public);
                     comparison.update(&own_name, &self.name(public), &fingerprints, Instant::now());

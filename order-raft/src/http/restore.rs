@@ -84,6 +84,9 @@ impl Restorer {
     fn check_restart(&self) -> anyhow::Result<()> {
         if let Some(arguments) = &self.arguments {
             let config = arguments.load_config().map_err(|error| error.context("it could not restart"))?;
+            let files = Tls::load(config.tls.as_ref(), Identity::Replica(self.replica.id))
+                .and_then(|_| Auth::load(config.auth.as_ref()));
+            files.map_err(|error| error.context("it could not restart"))?;
             let is_same = *config.replica(self.replica.id)? == self.replica;
             ensure!(is_same, "its addresses in the configuration have changed; restart it first");
         }

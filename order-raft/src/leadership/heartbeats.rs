@@ -11,7 +11,7 @@
 //! [`Observation::of`] collects the facts, and [`Heartbeats::why_silent`] decides without any I/O.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fmt,
     time::{Duration, Instant},
 };
@@ -144,7 +144,7 @@ impl<'a> Observation<'a> {
         let lagging = self.reached.iter().filter(|(_, voter)| voter.matched <= self.committed && !voter.is_restoring);
         let position = |voter: &Voter| (voter.matched, voter.partly_received_bytes / PROGRESS_STEP_BYTES);
         let lagging = lagging.map(|(id, voter)| (*id, position(voter))).collect();
-        Progress { term: self.term, committed: self.committed, lagging }
+        Progress { term: self.term, committed: self.committed, lagging, restarted: BTreeSet::new() }
     }
 }
 
@@ -156,10 +156,12 @@ struct Progress {
     /// The voters that are missing the next entry to commit, each with its last index and the number of steps that it
     /// has received of the next message. Such a voter may have a long way to catch up.
     lagging: BTreeMap<RaftId, (Option<u64>, usize)>,
+    /// The voters whose count of steps has started over once since their last index changed.
+    restarted: BTreeSet<RaftId>,
 }
 
 impl Progress {
-    /// Raises these high-water marks to `now`, and returns whether any rose. Bytes that are sent again after a reset do
+    /// Raises these high-water marks to `now`, and returns whether any rose. Bytes that are sent again and again do
     /// not count, and neither does a link that merely closes or reopens.
     fn advance(&mut self, now: Self) -> bool {
         if (now.term, now.committed) != (self.term, self.committed) {
@@ -169,6 +171,13 @@ impl Progress {
         let mut has_risen = false;
         for (id, position) in now.lagging {
             let highest = self.lagging.entry(id).or_insert(position);
+            // A voter's status lags its index, so the first count may still be that of the previous message. Hence
+            // the count may start over, but only once.
+            if position.0 > highest.0 {
+                self.restarted.remove(&id);
+            } else if position.0 == highest.0 && position.1 < highest.1 && self.restarted.insert(id) {
+                *highest = position;
+            }
             has_risen |= position > *highest;
             *highest = position.max(*highest);
         }
@@ -308,6 +317,14 @@ mod tests {
                 3,
                 |seen, second| voter(seen, 2).partly_received_bytes = second % 3 * 80_000,
                 Some(NoProgress),
+            ),
+            (
+                "a late status, then a second large entry",
+                3,
+                |seen, second| {
+                    voter(seen, 2).partly_received_bytes = if second == 0 { 900_000 } else { second * 8_000 }
+                },
+                None,
             ),
             ("one link of four flaps", 5, |seen, second| lose(seen, &[2][..second % 2]), Some(NoProgress)),
             ("a follower's disk hangs", 3, |seen, _| voter(seen, 2).unsynced_for = UNSYNCED_MAX, None),

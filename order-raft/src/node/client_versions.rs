@@ -8,7 +8,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bazaar_protocol::ApiError;
 use bazaar_shop::version::{self, ClusterVersion};
 use parking_lot::Mutex;
 
@@ -25,17 +24,8 @@ impl ClientVersions {
     }
 
     /// Records a process whose binary supports the versions up to `binary`.
-    ///
-    /// # Errors
-    /// `invalid_request` if the `cluster` is already beyond that.
-    pub(crate) fn admit(&self, binary: ClusterVersion, cluster: ClusterVersion, now: Instant) -> Result<(), ApiError> {
-        if binary < cluster {
-            let message =
-                format!("the cluster is at version {cluster}, and this release supports only {binary}; upgrade it");
-            return Err(ApiError::invalid(message));
-        }
+    pub(crate) fn heard(&self, binary: ClusterVersion, now: Instant) {
         self.0.lock().insert(binary, now);
-        Ok(())
     }
 
     /// The lowest binary version among the processes heard recently, if any.
@@ -49,15 +39,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_old_process_holds_the_version_back_until_it_is_gone_and_is_refused_afterwards() {
+    fn an_old_process_holds_the_version_back_until_it_is_gone() {
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         let versions = ClientVersions::new(start);
-        versions.admit(2, 2, at(5)).unwrap();
-        versions.admit(3, 2, at(9)).unwrap();
+        versions.heard(2, at(5));
+        versions.heard(3, at(9));
         assert_eq!([9, 10, 15, 19].map(|second| versions.lowest(at(second))), [Some(1), Some(2), Some(3), None]);
-        let refused = versions.admit(2, 3, at(20)).unwrap_err();
-        assert_eq!(refused.message, "the cluster is at version 3, and this release supports only 2; upgrade it");
-        assert_eq!(versions.lowest(at(20)), None);
     }
 }

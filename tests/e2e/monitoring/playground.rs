@@ -300,7 +300,7 @@ async fn the_page_suggests_the_cure_for_faults_from_a_terminal() -> Result<()> {
     ensure!(page.eval("document.querySelector('#replay-next').checkVisibility()").await? == false);
 
     local.succeeds(&["pause", &other.to_string()])?;
-    page.wait_for_text("#outage", "No quorum since").await?;
+    page.wait_for_text("#outage", "No quorum").await?;
     local.succeeds(&["restart", &leader.to_string()])?;
     suggests("resume", other).await?;
     page.wait_for("the outage is over", "!document.querySelector('#outage')").await?;

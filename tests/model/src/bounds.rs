@@ -83,6 +83,11 @@ impl Bounds {
 
     /// The lease settings for these bounds; a tick is a millisecond.
     pub fn leases(&self) -> LeaseConfig {
-        LeaseConfig { ttl_ms: self.ttl_ticks, renew_ms: 1, margin_percent: self.margin_percent }
+        LeaseConfig {
+            ttl_ms: self.ttl_ticks,
+            grant_ms_max: self.ttl_ticks,
+            renew_ms: 1,
+            margin_percent: self.margin_percent,
+        }
     }
 }

@@ -267,16 +267,20 @@ impl LocalCluster {
 
     /// Resolves the target of a command such as `kill leader`.
     ///
-    /// Usually `leader` is the current leader. But while a voter is down or paused, `resume leader` and `restart leader`
+    /// Usually `leader` is the current leader. But while a voter is down, paused or isolated, `resume` and `restart`
     /// mean that one: it may have been the leader, and restarting its successor could cost the cluster its majority.
     pub(crate) async fn resolve_for(&self, verb: Verb, target: Target) -> Result<Name> {
         if target == Target::Leader && matches!(verb, Verb::Resume | Verb::Restart) {
             let overview = self.connected()?.overview().await?;
             let absent = overview.voters().iter().filter_map(|&id| Some((id, overview.absence(id)?)));
+            let absent = absent.filter(|(_, why)| !matches!(why, Absence::Denied { .. }));
             // Among several, prefer one that needs this verb, and then the highest id.
             let needs_verb = |why: &Absence| (*why == Absence::Paused) == (verb == Verb::Resume);
             if let Some((id, _)) = absent.max_by_key(|&(id, why)| (needs_verb(why), id)) {
                 return Ok(Name::Replica(id));
+            }
+            if let Some(isolated) = overview.healths().find(|health| health.isolated) {
+                return Ok(Name::Replica(isolated.id));
             }
         }
         self.resolve(target).await

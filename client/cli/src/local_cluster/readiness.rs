@@ -72,7 +72,8 @@ impl LocalCluster {
 
     /// Whether a process that has `waited` this long, and responds with this `error`, cannot become ready by itself.
     async fn needs_operator(&self, name: Name, error: ErrorKind, waited: Duration) -> Result<bool> {
-        if waited < GRACE {
+        // The first start needs every process, so it can only wait.
+        if waited < GRACE || !self.directory.is_bootstrapped() {
             return Ok(false);
         }
         let overview = self.overview().await?;

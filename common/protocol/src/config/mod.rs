@@ -157,6 +157,8 @@ impl Default for CatalogConfig {
 pub struct LeaseConfig {
     /// The lease duration. At least three times `renew_ms`.
     pub ttl_ms: u64,
+    /// A holder shortens any longer grant to this. It equals `ttl_ms`, except in tests whose granter is a fake.
+    pub grant_ms_max: u64,
     /// How often holders renew their lease.
     pub renew_ms: u64,
     /// How much faster one clock may run than another.
@@ -165,7 +167,7 @@ pub struct LeaseConfig {
 
 impl Default for LeaseConfig {
     fn default() -> Self {
-        Self { ttl_ms: 1_000, renew_ms: 100, margin_percent: 10 }
+        Self { ttl_ms: 1_000, grant_ms_max: 1_000, renew_ms: 100, margin_percent: 10 }
     }
 }
 
@@ -173,6 +175,11 @@ impl LeaseConfig {
     /// The lease duration (its time to live).
     pub fn ttl(&self) -> Duration {
         Duration::from_millis(self.ttl_ms)
+    }
+
+    /// How much of a granted `duration` a holder uses. It keeps its longest lease, so an impossible one would never end.
+    pub fn accepted(&self, duration: Duration) -> Duration {
+        duration.min(Duration::from_millis(self.grant_ms_max))
     }
 
     /// How often a lease holder renews its lease.

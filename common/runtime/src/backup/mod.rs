@@ -71,7 +71,7 @@ pub struct Manifest {
     pub orders: u64,
     /// The digest over all orders, in hexadecimal.
     pub digest: String,
-    /// Seconds since 1970, by the replica's clock.
+    /// Seconds since 1970, by the replica's clock. For a recovered backup, this is the time of its last order.
     pub taken_unix_s: u64,
     /// The format of the replica's data directory.
     pub data_format: u32,

@@ -245,7 +245,7 @@ impl Directory {
                 Some(format!("the replicas belong to cluster {other}, not to {own}; {LOST_CLUSTER_HINT}"))
             }
             _ if self.failures().filter(|(_, error)| error.needs_operator()).count() > total / 2 => Some(format!(
-                "most replicas reject this process{}; check the certificates and the configuration",
+                "most replicas reject this process{}; check its release, the certificates and the configuration",
                 self.failure_details()
             )),
             _ => None,

@@ -90,6 +90,16 @@ impl<P: Protocol> Hello<P> {
         Ok(hello)
     }
 
+    /// Fails with `invalid_request` if the dialer could not decode the messages of this `cluster` version.
+    pub fn check_version(&self, cluster: ClusterVersion) -> Result<(), ApiError> {
+        if self.binary_version < cluster {
+            return Err(ApiError::invalid(format!(
+                "this release is too old for cluster version {cluster}; upgrade it"
+            )));
+        }
+        Ok(())
+    }
+
     /// Accepts the link, and returns it with the response that the HTTP handler must send. Messages start flowing once
     /// that response is sent. A link does not count against the listener's connection limit, so the caller must limit
     /// the number of links.

@@ -235,7 +235,8 @@ async fn start_of(options: Options, settings: &str, lease_millis: u64) -> Bazaar
     start_frontend(options, Arc::new(ClusterConfig::parse(&text).unwrap()), shared).await
 }
 
-async fn start_frontend(options: Options, config: Arc<ClusterConfig>, shared: Arc<Shared>) -> Bazaar {
+async fn start_frontend(options: Options, mut config: Arc<ClusterConfig>, shared: Arc<Shared>) -> Bazaar {
+    Arc::make_mut(&mut config).leases.grant_ms_max = u64::MAX;
     let listeners = Listeners { public: bind().await, internal: bind().await, admin: bind().await };
     let address = |listener: &TcpListener| listener.local_addr().unwrap();
     let public = address(&listeners.public);

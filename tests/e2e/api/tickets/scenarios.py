@@ -58,6 +58,8 @@ SCENARIOS = [
     ),
     ("a restore of a paid hold", "buy 1; backup; restore; finish; void", "!wrong_cluster", (1, 0, 0)),
     ("a restore of a confirmation", "buy 1; crash; backup; restore; finish", "paid", (0, 1, 500)),
+    ("a refund after a restore", "buy 1; finish; backup; restore; refund; finish; take_back", "paid refunded", (0, 0, 0)),
+    ("the losing tab returns nothing", "buy 2; buy 2; finish 0; finish; take_back", "paid basket_confirmed", (0, 2, 1000)),
     ("contract: amounts", "cart 1; start -1; start 5.001", "!ValueError !ValueError", (1, 0, 0)),
     ("contract: void", "cart 1; start; get; pay; void; void; get; capture", "new authorized False", (1, 0, 0)),
     ("contract: capture", "buy 1; capture; capture; void; get", "True True !RuntimeError authorized", (1, 0, 500)),

@@ -75,7 +75,7 @@ impl Report for StartReport {
         let Self { started, credentials, leader, urls, data, raft_state, dashboard, unlisted_stocks, next_steps } =
             self;
         let mut text = String::new();
-        if started.is_empty() {
+        if started.is_empty() && next_steps.is_empty() {
             text += "all processes are already running; nothing changed\n";
         }
         text += &format!("the cluster is ready, replica {leader} leads\n  frontend:      {}", urls.join(", "));

@@ -64,7 +64,7 @@ const ROUNDS_MAX: usize = 5;
 const ROUND_PAUSE: Duration = Duration::from_secs(1);
 /// How long the replicas may take to restart and elect a leader.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
-/// Once the new cluster has a leader, the command waits this long for the other replicas, and then for the other processes.
+/// How long the command waits for the first replica to come back, and later for those processes that lag the new leader.
 const STRAGGLER_TIMEOUT: Duration = Duration::from_secs(10);
 
 const EXAMPLES: &str = "\
@@ -217,12 +217,12 @@ impl Restore<'_> {
                 text.extend(newest.iter().map(|order| format!(", the last at {}", utc(order.time.millis() / 1_000))));
             }
         }
-        // Order numbers can be compared only within one cluster.
-        let after = if clusters.contains(origin) { *orders } else { 0 };
+        // Order numbers can be compared only within one cluster. Without `--after`, the command lists the newest orders.
+        let after = if clusters.contains(origin) { format!("--after {orders} ") } else { String::new() };
         if !clusters.contains(origin) {
             text += "\nthe backup is of ANOTHER cluster; check that it is the right file";
         }
-        let save = hint::command("orders").arguments(format!("--after {after} --limit 1000000 --output json"));
+        let save = hint::command("orders").arguments(format!("{after}--limit 1000000 --output json"));
         let flags: Vec<String> = clusters.iter().map(|id| format!("--discard-orders {id}")).collect();
         format!(
             "{text}\nsold units will be for sale again, so stop the clients, and save the output of: {save}\n\
