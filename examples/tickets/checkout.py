@@ -41,11 +41,12 @@ def find_hold(account: str) -> int | None:
     return holds[0] if holds else None
 
 
-def hold_cart(account: str, cart: Mapping[str, int | str]) -> Basket | None:
+def hold_cart(account: str, cart: Mapping[str, int | str | None]) -> Basket | None:
     """Holds exactly this cart, or raises Rejected. Returns None if it is empty.
 
-    A quantity may be a form's text, and 0 or a blank removes the line. Text that is no integer raises ValueError."""
-    quantities = {name: int(str(cart[name]).strip() or 0) for name in sorted(cart)}
+    A quantity may be a form's text, and 0 or a blank removes the line. Text that is no integer raises ValueError,
+    and an impossible name or quantity a BazaarError of the kind invalid_request. The hold then stays as it was."""
+    quantities = {name: int(str(cart[name] or "").strip() or 0) for name in sorted(cart) if name}
     # Take only names and quantities from the customer, because a line can also set its price.
     lines: list[Line] = [{"name": name, "type": "buy", "quantity": units} for name, units in quantities.items() if units]
     hold_id = find_hold(account)

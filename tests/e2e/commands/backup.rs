@@ -385,7 +385,7 @@ fn the_request_for_consent_compares_the_backup_with_the_cluster() -> Result<()> 
         [ $(eval "$(sed -n 's/.*stop the clients, and save the output of: //p' said)" | grep -o '"number"' | wc -l) = 2 ]
         [ $(grep -c ANOTHER said) = 0 ]
         bazaar cluster reset --yes; bazaar cluster start
-        refused 'ANOTHER cluster' bazaar restore b"#,
+        refused 'ANOTHER cluster' bazaar restore b --discard-orders ''"#,
     )
 }
 

@@ -18,14 +18,14 @@ const REPAIR_TIMEOUT: Duration = Duration::from_secs(10);
 const GRACE: Duration = Duration::from_secs(1);
 
 impl LocalCluster {
-    /// Whether a process of this cluster responds although `bazaar cluster` has not started it.
+    /// Whether a process of this cluster runs, or is suspended, although `bazaar cluster` has not started it.
     pub(crate) async fn runs_by_hand(&self, name: Name) -> bool {
         let asking = async {
             let (listener, response) = self.connected()?.probe(name, &self.context.cluster()?).await?;
             // While nothing uses our data, only a frontend that waits for its cluster can belong to this one.
-            let is_waiting_frontend = matches!(name, Name::Frontend(_)) && response.is_err();
+            let is_waiting_frontend = matches!(name, Name::Frontend(_)) && matches!(response, Err(Failure::Api(_)));
             anyhow::Ok(
-                matches!(response, Ok(()) | Err(Failure::Api(_)))
+                matches!(response, Ok(()) | Err(Failure::Api(_) | Failure::Timeout))
                     && users_of(&listener)?.is_empty()
                     && (is_waiting_frontend || self.directory.is_in_use()?),
             )

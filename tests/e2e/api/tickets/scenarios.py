@@ -92,7 +92,7 @@ class Customer:
 
     def cart(self, quantity=" "):
         with patch.object(checkout, "payments", None):
-            self.hold = checkout.hold_cart(self.name, {self.name: quantity, "Removed": "0"})
+            self.hold = checkout.hold_cart(self.name, {self.name: quantity, "Removed": "0", "Missing": None, "": "1"})
 
     def cart_unfindable(self):
         with patch.object(checkout, "find_hold", return_value=None):

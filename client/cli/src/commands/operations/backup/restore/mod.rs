@@ -53,6 +53,7 @@ use crate::{
         counted,
         exit::{CliError, Exit, Failure, with_hint},
         hint,
+        terminal::{self, Format},
     },
 };
 
@@ -84,7 +85,7 @@ pub struct RestoreArgs {
     file: PathBuf,
     /// Let the replicas of this cluster set their data aside. Without this flag, the command says which id to pass.
     #[arg(long, value_name = "CLUSTER")]
-    discard_orders: Vec<ClusterId>,
+    discard_orders: Vec<String>,
 }
 
 /// One run of the command.
@@ -102,7 +103,9 @@ pub async fn run(context: &Context, RestoreArgs { file, discard_orders }: Restor
     let replicas = Replica::all(&config, context.frontend.caller());
     let shown = file.display().to_string();
     let mut backup = spawn_blocking(move || Backup::open(&file)).await??;
-    let restore = Restore { context, config, replicas, consent: discard_orders, manifest: backup.manifest.clone() };
+    // With an unset shell variable, the operator should get the refusal that names the cluster.
+    let consent = discard_orders.iter().filter_map(|id| id.parse().ok()).collect();
+    let restore = Restore { context, config, replicas, consent, manifest: backup.manifest.clone() };
     let result = carry_out(&restore, &mut backup, &shown).await;
     context.printer.wait_for("the end of the input", backup.content.skip_rest()).await;
     result
@@ -132,8 +135,11 @@ async fn carry_out(restore: &Restore<'_>, Backup { id, manifest, content }: &mut
             sleep(PAUSE).await;
         }
     };
-    let _ = context.printer.wait_for("the frontend and the catalog", timeout(STRAGGLER_TIMEOUT, has_moved)).await;
+    let moved = context.printer.wait_for("the frontend and the catalog", timeout(STRAGGLER_TIMEOUT, has_moved)).await;
     context.printer.print(&RestoreReport::new(&plan, manifest, &seen, !switched.is_empty()));
+    if moved.is_err() && context.printer.format == Format::Table {
+        terminal::print_note(&format!("the frontend or the catalog is not back yet; see {}", hint::quoted("status")));
+    }
     Ok(())
 }
 
@@ -224,11 +230,16 @@ impl Restore<'_> {
         }
         let save = hint::command("orders").arguments(format!("{after}--limit 1000000 --output json"));
         let flags: Vec<String> = clusters.iter().map(|id| format!("--discard-orders {id}")).collect();
-        format!(
-            "{text}\nsold units will be for sale again, so stop the clients, and save the output of: {save}\n\
-             then restore, reconcile those orders, and reopen the shop\nto agree, add: {}",
-            flags.join(" ")
-        )
+        text += &format!(
+            "\nsold units will be for sale again, so stop the clients, and save the output of: {save}\nthen restore, reconcile those orders, and reopen the shop"
+        );
+        let refusal = format!("the replicas have data; to agree, add: {}", flags.join(" "));
+        if self.context.printer.format == Format::Json {
+            return format!("{text}\n{refusal}");
+        }
+        // An error is printed on one line, so the comparison goes before it.
+        terminal::print_note(&text);
+        refusal
     }
 
     /// The consent to send to a replica: the id of its own cluster, if the operator has named it.

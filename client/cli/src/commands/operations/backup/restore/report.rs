@@ -53,12 +53,18 @@ impl RestoreReport {
             Some(seen) if seen.is_in(plan) => None,
             seen => Some((member.id, seen.and_then(|it| it.view.cluster_id.clone()))),
         });
+        let mut set_aside: Vec<_> =
+            by_cluster.into_iter().map(|(id, parts)| OldCluster::of(id, &parts, quorum)).collect();
+        // An undo starts from the newest directory. That of a stale or half-restored minority must not look like it.
+        if set_aside.iter().any(|old| old.is_exact) {
+            set_aside.iter_mut().filter(|old| !old.is_exact).for_each(|old| old.newest_replica = None);
+        }
         Self {
             cluster_id: plan.cluster_id.clone(),
             changed,
             from_cluster_id: manifest.cluster_id.clone(),
             orders: manifest.orders,
-            set_aside: by_cluster.into_iter().map(|(id, parts)| OldCluster::of(id, &parts, quorum)).collect(),
+            set_aside,
             outsiders: outsiders.collect(),
         }
     }
@@ -85,7 +91,7 @@ impl OldCluster {
             Some(OrderCount { total, not_in_backup, .. }) => format!(
                 "set aside {} that the backup lacks, among the {total} of cluster {cluster_id}{}:",
                 counted(*not_in_backup, "order"),
-                if *is_exact { "" } else { "; its lost or corrupt replicas may have had more" },
+                if *is_exact { "" } else { "; its other replicas may have had more" },
             ),
             None => format!("set aside the orders of cluster {cluster_id}, which are too corrupt to count:"),
         };
