@@ -84,7 +84,11 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 // `apply` returns one result for each entry, so here exactly one.
                 let response =
                     span_of(&entry).in_scope(|| self.state.apply(&[&entry])).map_err(io::Error::other)?.remove(0);
-                tracing::debug!(index = entry.log_id.index, orders = self.state.totals().orders, "applied an entry");
+                tracing::debug!(
+                    index = entry.log_id.index,
+                    total_orders = self.state.totals().orders,
+                    "applied an entry"
+                );
                 let elapsed = started.elapsed();
                 self.busy += elapsed;
                 APPLY_SECONDS.histogram().record(elapsed);

@@ -149,7 +149,7 @@ async fn of_all_payments_for_a_hold_only_one_confirms_it() -> Result<()> {
     expect_error(confirm("old", json!(1)), ErrorKind::BasketChanged, "different version").await?;
     expect_error(confirm("null", Value::Null), ErrorKind::InvalidRequest, "null is not allowed").await?;
     let foreign = confirm("foreign", json!(2)).header("x-cluster-id", "another");
-    expect_error(foreign, ErrorKind::WrongCluster, "version belongs to another cluster").await?;
+    expect_error(foreign, ErrorKind::WrongCluster, "basket belongs to another cluster").await?;
 
     let race = || try_join_all((0..20).map(|payment| confirm(&format!("payment-{payment}"), json!(2)).send()));
     let statuses: Vec<u16> = race().await?.iter().map(|response| response.status().as_u16()).collect();

@@ -166,10 +166,7 @@ async fn backup_overwrites_no_file_and_restore_rejects_corrupt_backups() -> Resu
             .await?;
     }
     for wrong in [&[][..], &["--discard-orders", "unknown"]] {
-        check_reason(
-            &refusal(&cluster, 5, &[&["restore", backup], wrong].concat())?,
-            "add: --discard-orders test-cluster",
-        )?;
+        cluster.run_refused(&[&["restore", backup], wrong].concat(), 5, "add: --discard-orders test-cluster").await?;
     }
     ensure!(starts().await? == [1, 1], "a refused restore has stopped a replica");
     Ok(())

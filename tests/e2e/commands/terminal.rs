@@ -13,14 +13,14 @@ use super::local_cluster::Local;
 
 #[tokio::test]
 async fn the_raft_state_fits_one_screen_however_many_terms_have_passed() -> Result<()> {
-    let local = Local::start()?;
-    let cluster = &local.prepared;
+    let mut cluster = bazaar_harness::Cluster::start().await?;
     for number in 0..30 {
         cluster.transfer(number % 3 + 1).await?;
     }
     // The longest state is that of a leader that explains why it has no majority.
-    local.succeeds(&["kill", "1"])?;
-    local.succeeds(&["kill", "2"])?;
+    for id in [1, 2] {
+        cluster.kill(bazaar_harness::Name::Replica(id));
+    }
     wait_until("the leader has a problem", || async { cluster.raft(3).await.ok()?.problem }).await?;
     let text = cluster.client().get(format!("{}/admin/raft", cluster.admin_url(3))).send().await?.text().await?;
     ensure!(text.lines().map(|line| line.len().div_ceil(120)).sum::<usize>() < 60, "{text}");

@@ -170,7 +170,7 @@ mod tests {
     fn an_isolated_replica_has_a_cut_and_a_button_that_ends_it() {
         let mut view = fixtures::view();
         view.replicas[0].health.as_mut().unwrap().isolated = true;
-        let html = diagram(&view, &|_| &[Verb::Pause]).into_string();
+        let html = diagram(&view, &|_| &[Verb::Kill, Verb::Pause]).into_string();
         let texts = ["link cut", "link heartbeats", "pause heal", "pause isolate"];
         assert_eq!(texts.map(|text| html.matches(text).count()), [2, 1, 1, 2], "{html}");
     }

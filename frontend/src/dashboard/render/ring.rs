@@ -36,7 +36,8 @@ impl Point {
     }
 
     fn distance(self, other: Self) -> f64 {
-        (other.x - self.x).hypot(other.y - self.y)
+        // `hypot` would need glibc 2.35.
+        ((other.x - self.x).powi(2) + (other.y - self.y).powi(2)).sqrt()
     }
 
     /// The point at the distance `length` in the direction of `other`.

@@ -99,9 +99,9 @@ async fn a_leader_does_not_serve_if_the_catalog_belongs_to_a_later_restore() {
     for earlier in ["bazaar-1", "restored-a"] {
         assert_eq!(in_time(admit_after_call(earlier)).await, Ok(()), "{earlier}");
     }
-    let text = format!("the replicas have no data for the catalog's cluster restored-z; {LOST_CLUSTER_HINT}");
+    let text = format!("the replicas have no data for the catalog's cluster restored-f; {LOST_CLUSTER_HINT}");
     let refusal = ApiError::new(ErrorKind::NoLeader, text).with_outcome(CommitStatus::NotApplied);
-    assert_eq!(in_time(admit_after_call("restored-z")).await, Err(refusal));
+    assert_eq!(in_time(admit_after_call("restored-f")).await, Err(refusal));
 }
 
 #[tokio::test]

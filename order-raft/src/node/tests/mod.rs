@@ -51,7 +51,7 @@ use crate::{
 };
 
 /// The id of a restored cluster, which accepts a stock version only together with its id.
-pub(crate) const CLUSTER: &str = "restored-test";
+pub(crate) const CLUSTER: &str = "restored-c";
 /// Higher than every follower id, so that this replica starts the first election immediately.
 pub(crate) const LEADER: ReplicaId = 9;
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(60);

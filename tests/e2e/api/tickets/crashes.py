@@ -2,6 +2,7 @@
 
 import dis
 import itertools
+import logging
 import os
 import secrets
 import signal
@@ -21,6 +22,7 @@ LINES_MAX = 200
 # Each killed process adds the file and the line that it was about to run.
 KILLED_AT = Path("killed-at.txt")
 payer_of = {}
+logging.disable(logging.WARNING)
 
 
 class Buyer:
@@ -87,6 +89,11 @@ def work_with_a_wrong_token(buyer):
         rejection(lambda: checkout.finish_checkout(buyer.pages[-1]))
 
 
+def empty_an_unknown_cart(buyer):
+    with patch.object(checkout, "find_hold", return_value=10**9):
+        rejection(lambda: checkout.hold_cart(buyer.account, {}))
+
+
 def rejection(call):
     try:
         call()
@@ -128,6 +135,7 @@ def was_killed(pid):
 STORIES = [
     ([], submit(2), (2, 0)),
     ([], ask_for_too_many, (0, 0)),
+    ([], empty_an_unknown_cart, (0, 0)),
     ([submit(2)], submit(1), (1, 0)),
     ([submit(2)], submit(0), (0, 0)),
     ([submit(2), lose_a_race], submit(2), (2, 0)),

@@ -22,7 +22,9 @@ impl Overview {
     pub fn new(reports: Vec<ReplicaReport>) -> Self {
         let mut this = Self { reports, cluster_id: None, voters: BTreeSet::new() };
         let clusters = || this.healths().filter_map(|health| health.cluster_id.as_ref());
-        this.cluster_id = clusters().max_by_key(|cluster| clusters().filter(|other| other == cluster).count()).cloned();
+        let members = |cluster| clusters().filter(|other| *other == cluster).count();
+        // A tie goes to the later restore, because the frontends and the catalog never move back.
+        this.cluster_id = clusters().max_by_key(|&cluster| (members(cluster), cluster.restored_at_ms())).cloned();
         let informed = this.healths().filter(|health| !this.is_foreign(health) && !health.voters.is_empty());
         this.voters = match informed.max_by_key(|health| (health.committed, health.term)) {
             Some(newest) => newest.voters.iter().map(|voter| voter.id).collect(),

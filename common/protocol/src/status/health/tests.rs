@@ -529,3 +529,12 @@ fn the_next_step_names_no_healthy_replica_and_makes_progress() {
         }
     }
 }
+
+#[test]
+fn with_one_replica_on_each_side_of_a_restore_the_restored_one_is_not_blamed() {
+    let restored = crate::ClusterId::restored(7, 7);
+    for [first, second] in [["old", &restored], [&restored, "old"]] {
+        let overview = Overview::new(vec![of_cluster(follower(1), first), of_cluster(follower(2), second)]);
+        assert_eq!(overview.cluster_id(), Some(&restored));
+    }
+}

@@ -226,7 +226,7 @@ impl Restore<'_> {
         // Order numbers can be compared only within one cluster. Without `--after`, the command lists the newest orders.
         let after = if clusters.contains(origin) { format!("--after {orders} ") } else { String::new() };
         if !clusters.contains(origin) {
-            text += "\nthe backup is of ANOTHER cluster; check that it is the right file";
+            text += "\nthe backup is of ANOTHER cluster, or from before a restore; check that it is the right file";
         }
         let save = hint::command("orders").arguments(format!("{after}--limit 1000000 --output json"));
         let flags: Vec<String> = clusters.iter().map(|id| format!("--discard-orders {id}")).collect();
