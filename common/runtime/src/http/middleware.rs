@@ -203,17 +203,17 @@ impl HttpService {
     fn start_span(&self, request: &Request, id: &RequestId) -> Span {
         let method = request.method();
         let path = request.uri().path();
-        let route = || self.parameters.template_of(path);
         let create = || {
+            let route = self.parameters.template_of(path);
             // A client must not be able to invent span names, or make spans large.
             let method = known_method(method);
             let verb = if method == OTHER_METHOD { "HTTP" } else { method };
             tracing::debug_span!(
                 "request",
-                otel.name = route().map_or_else(|| verb.to_owned(), |route| format!("{verb} {route}")),
+                otel.name = route.map_or_else(|| verb.to_owned(), |route| format!("{verb} {route}")),
                 otel.kind = "server",
                 http.request.method = method,
-                http.route = route(),
+                http.route = route,
                 url.path = shortened(path),
                 request.id = id.as_str(),
                 http.response.status_code = Empty,
@@ -221,11 +221,11 @@ impl HttpService {
             )
         };
         let values = |name: &str| request.headers().get_all(name).iter().filter_map(|it| it.to_str().ok()).collect();
-        match traces::extract(values) {
-            Some(parent) => traces::continued([&parent], create),
+        let may_continue = !self.is_public() || traces::continues_clients();
+        match may_continue.then(|| traces::extract(values)).flatten() {
             // Internal listeners never start traces. Neither do probes, which would flood the collector.
             None if traces::is_on() && (!self.is_public() || matches!(path, "/livez" | "/readyz")) => Span::none(),
-            None => traces::started(create),
+            caller => traces::started(caller.as_ref(), create),
         }
     }
 

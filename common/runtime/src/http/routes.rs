@@ -70,13 +70,14 @@ impl QueryParameters {
 /// Whether `path` matches the template of a route. In a template, `{name}` stands for one segment, and `{*name}` for
 /// the rest of the path.
 fn matches(template: &str, path: &str) -> bool {
-    let segments = template.split('/').count();
-    let mut sent = path.splitn(segments, '/');
-    template.split('/').all(|wanted| match sent.next() {
-        Some(rest) if wanted.starts_with("{*") => !rest.is_empty(),
-        Some(segment) if wanted.starts_with('{') => !segment.is_empty() && !segment.contains('/'),
-        segment => segment == Some(wanted),
-    })
+    // Every traced request tries most templates, so reject them by their literal start, without splitting the path.
+    let Some((literal, placeholder)) = template.split_once('{') else { return template == path };
+    let Some(path) = path.strip_prefix(literal) else { return false };
+    if placeholder.starts_with('*') {
+        return !path.is_empty();
+    }
+    let (segment, rest) = path.split_at(path.find('/').unwrap_or(path.len()));
+    !segment.is_empty() && placeholder.split_once('}').is_some_and(|(_, after)| matches(after, rest))
 }
 
 #[cfg(test)]

@@ -22,7 +22,13 @@ use tokio::{
     signal::unix::{SignalKind, signal},
 };
 use tokio_util::sync::CancellationToken;
-use tracing_subscriber::{Layer, filter::Targets, layer::SubscriberExt, util::SubscriberInitExt};
+use tracing_subscriber::{
+    Layer, Registry,
+    filter::{FilterExt, LevelFilter, Targets, filter_fn},
+    layer::SubscriberExt,
+    registry,
+    util::SubscriberInitExt,
+};
 
 use crate::{
     process::{
@@ -39,8 +45,10 @@ use crate::{
 };
 
 /// The Raft library logs harmless warnings, for example about each message to a replica that is down. With `debug`, the
-/// HTTP libraries would log every connection attempt, and bury our own lines.
-const LOG_FILTER_DEFAULT: &str = "info,openraft=error,hyper=error,reqwest=error,rustls=error";
+/// HTTP libraries would log every connection attempt, and bury our own lines. The last two libraries would log every failed
+/// export of traces.
+const LOG_FILTER_DEFAULT: &str =
+    "info,openraft=error,hyper=error,reqwest=error,rustls=error,rustls_platform_verifier=off,opentelemetry=off";
 /// The environment variable with which `bazaar cluster` labels the servers that it starts.
 pub const LABEL_VARIABLE: &str = "BAZAAR_PROCESS";
 /// A process whose open file limit allows fewer connections does not start.
@@ -113,25 +121,37 @@ impl CommonArgs {
         location::resolved(&location::implied_data(&self.config)).join(process)
     }
 
-    /// Sets up logging with the chosen filter and format, and starts the writer thread. Spans also go to `traces`.
-    fn start_logs(&self, traces: Option<&Traces>) -> Result<()> {
+    /// Sets up logging, and the export of traces if there is a collector.
+    fn start_telemetry(&self) -> Result<Option<Traces>> {
         let filter = parse_log_filter(&self.log)?;
+        LOGS.start().context("cannot start the logging thread")?;
+        let Some(endpoint) = traces::collector_url(self.otlp_endpoint.as_deref(), traces::variable) else {
+            // A filter for all layers is cheaper than one for each.
+            registry().with(self.log_layer()).with(filter).init();
+            return Ok(None);
+        };
+        // The final subscriber needs the exporter, so a temporary one logs the warnings about the exporter's settings.
+        let warnings = registry().with(self.log_layer()).with(LevelFilter::WARN);
+        let traces = tracing::subscriber::with_default(warnings, || Traces::start(&endpoint))?;
+        // The SDK logs this once, when its queue is full for the first time.
+        let is_dropping = filter_fn(|line| line.name() == "BatchSpanProcessor.SpanDroppingStarted");
+        let filter = filter.or(is_dropping.with_max_level_hint(LevelFilter::WARN));
+        registry().with(self.log_layer().with_filter(filter).and_then(traces.layer())).init();
+        tracing::info!(endpoint, "sending traces");
+        Ok(Some(traces))
+    }
+
+    /// The layer that formats log lines and queues them for the writer thread.
+    fn log_layer(&self) -> Box<dyn Layer<Registry> + Send + Sync> {
         let logs = tracing_subscriber::fmt::layer()
             .with_writer(|| &LOGS)
             // Do not let the logger report its own errors. It would write them directly to stderr, which can block.
             .log_internal_errors(false)
             .with_ansi(std::io::stderr().is_terminal() && AutoStream::choice(&std::io::stderr()) != ColorChoice::Never);
-        let logs = match self.log_format {
+        match self.log_format {
             LogFormat::Text => logs.boxed(),
             LogFormat::Json => logs.json().flatten_event(true).boxed(),
-        };
-        let registry = tracing_subscriber::registry();
-        match traces {
-            Some(traces) => registry.with(logs.with_filter(filter).and_then(traces.layer())).init(),
-            // A filter for all layers is cheaper than one for each.
-            None => registry.with(logs).with(filter).init(),
         }
-        LOGS.start().context("cannot start the logging thread")
     }
 }
 
@@ -223,12 +243,7 @@ where
     let mut builder = if threads.get() == 1 { Builder::new_current_thread() } else { Builder::new_multi_thread() };
     let runtime = builder.worker_threads(threads.get()).enable_all().build().context("cannot start the runtime");
     let result = runtime.and_then(|runtime| {
-        let endpoint = traces::collector_url(common.otlp_endpoint.as_deref(), traces::variable);
-        let traces = endpoint.as_deref().map(Traces::start).transpose()?;
-        common.start_logs(traces.as_ref())?;
-        if let Some(endpoint) = endpoint {
-            tracing::info!(endpoint, "sending traces");
-        }
+        let traces = common.start_telemetry()?;
         open_files::raise_limit(CONNECTIONS_MIN)?;
         let result = runtime.block_on(async {
             let shutdown = CancellationToken::new();

@@ -232,7 +232,7 @@ metric_table! {
         DROPPED_LOG_LINES: counter_named "bazaar_dropped_log_lines_total"
             "Log lines lost because writing to stderr failed or was too slow.";
         TRACE_EXPORT_FAILURES: counter_named "bazaar_trace_export_failures_total"
-            "Batches of spans that could not be sent to the OpenTelemetry collector.";
+            "Failed attempts to send a batch of spans to the OpenTelemetry collector.";
     }
 }
 

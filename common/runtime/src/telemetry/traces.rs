@@ -12,7 +12,7 @@ use std::{
     cell::Cell,
     collections::HashMap,
     sync::{
-        OnceLock,
+        Arc, OnceLock,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -25,22 +25,20 @@ use opentelemetry::{
     propagation::TextMapPropagator,
     trace::{SpanId, SpanKind, Status, TraceContextExt, TraceId, TracerProvider},
 };
-use opentelemetry_otlp::{Protocol, SpanExporter as OtlpExporter, WithExportConfig, WithHttpConfig};
+use opentelemetry_http::{Bytes, HttpClient, HttpError, Request, Response};
+use opentelemetry_otlp::{SpanExporter, WithExportConfig, WithHttpConfig};
 use opentelemetry_sdk::{
     Resource,
-    error::OTelSdkResult,
     propagation::TraceContextPropagator,
     resource::EnvResourceDetector,
-    trace::{
-        Config, IdGenerator, RandomIdGenerator, SamplingDecision, SdkTracerProvider, ShouldSample, SpanData,
-        SpanExporter,
-    },
+    trace::{Config, IdGenerator, RandomIdGenerator, SamplingDecision, SdkTracerProvider, ShouldSample},
 };
-use tracing::{Level, Span};
+use reqwest::{Certificate, Identity, Url, redirect::Policy};
+use tracing::{Level, Span, subscriber::NoSubscriber};
 use tracing_opentelemetry::OpenTelemetrySpanExt;
 use tracing_subscriber::{Layer, Registry, filter::filter_fn};
 
-use crate::telemetry::metrics::TRACE_EXPORT_FAILURES;
+use crate::{security::tls, telemetry::metrics::TRACE_EXPORT_FAILURES};
 
 /// The headers that propagate a trace (W3C Trace Context).
 const HEADERS: [&str; 2] = ["traceparent", "tracestate"];
@@ -53,8 +51,15 @@ const EXPORT_TIMEOUT_MS: u64 = 10_000;
 /// How long a process waits on exit for spans to flush.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The sampler that the standard variables select. Set only if this process exports traces.
-static SAMPLER: OnceLock<Box<dyn ShouldSample>> = OnceLock::new();
+/// Set only if this process exports traces.
+static SAMPLING: OnceLock<Sampling> = OnceLock::new();
+
+/// Which requests are traced, according to the standard variables.
+struct Sampling {
+    sampler: Box<dyn ShouldSample>,
+    /// Whether `OTEL_PROPAGATORS` allows a client's headers to continue a trace. Our own processes always do.
+    continues_clients: bool,
+}
 
 thread_local! {
     /// The id that [`started`] has sampled, on its way to [`SampledIds`].
@@ -66,7 +71,12 @@ pub type TraceHeaders = HashMap<String, String>;
 
 /// Whether this process exports traces.
 pub(crate) fn is_on() -> bool {
-    SAMPLER.get().is_some()
+    SAMPLING.get().is_some()
+}
+
+/// Whether a request to a public listener may continue its sender's trace.
+pub(crate) fn continues_clients() -> bool {
+    SAMPLING.get().is_some_and(|sampling| sampling.continues_clients)
 }
 
 /// The caller's span, sampled or not, according to the headers whose values `header` looks up. `None` if they are
@@ -90,13 +100,17 @@ pub fn inject(parent: &SpanContext) -> TraceHeaders {
     headers
 }
 
-/// Creates the first span of a new trace. The sampler is asked first, because a span that the SDK discards costs as much
-/// as a cached lookup. Without a collector, the span serves only the debug log.
-pub(crate) fn started(create: impl FnOnce() -> Span) -> Span {
-    let Some(sampler) = SAMPLER.get() else { return create() };
-    let id = RandomIdGenerator::default().new_trace_id();
-    if sampler.should_sample(None, id, "", &SpanKind::Server, &[], &[]).decision == SamplingDecision::Drop {
+/// Creates the span of an HTTP request, in the trace of its `caller` or in a new one. The sampler is asked first, because
+/// a span that the SDK discards costs as much as a cached lookup. Without a collector, the span serves only the debug log.
+pub(crate) fn started(caller: Option<&SpanContext>, create: impl FnOnce() -> Span) -> Span {
+    let Some(Sampling { sampler, .. }) = SAMPLING.get() else { return create() };
+    let id = caller.map_or_else(|| RandomIdGenerator::default().new_trace_id(), SpanContext::trace_id);
+    let parent = caller.map(context_of);
+    if sampler.should_sample(parent.as_ref(), id, "", &SpanKind::Server, &[], &[]).decision == SamplingDecision::Drop {
         return Span::none();
+    }
+    if caller.is_some() {
+        return continued(caller, create);
     }
     SAMPLED_ID.set(Some(id));
     let span = create();
@@ -162,25 +176,35 @@ fn context_of(span: &SpanContext) -> opentelemetry::Context {
 pub(crate) struct Traces(SdkTracerProvider);
 
 impl Traces {
-    /// Sends spans to `url`, from the SDK's own thread. The SDK reads its sampler, headers and batch sizes from the
-    /// standard variables. Call this outside the runtime.
+    /// Sends spans to `url`, from the SDK's own thread. The SDK reads most standard variables itself, and logs a warning
+    /// for a value that it ignores. Call this outside the runtime.
     pub(crate) fn start(url: &str) -> Result<Self> {
         // The exporter ignores credentials in the address, and logs and errors would reveal them.
         ensure!(
             !url.contains('@'),
             "the OpenTelemetry collector address must not contain credentials; put them in OTEL_EXPORTER_OTLP_HEADERS"
         );
+        ensure!(
+            Url::parse(url).is_ok_and(|url| matches!(url.scheme(), "http" | "https")),
+            "invalid OpenTelemetry collector address '{url}'; expected a URL such as http://127.0.0.1:4318"
+        );
+        // Only for the warning: `collector_url` has handled `none`, and there is one exporter.
+        choices("OTEL_TRACES_EXPORTER", &["otlp"]);
         let client = http_client(url).context("cannot create the HTTP client for traces")?;
-        let exporter = OtlpExporter::builder().with_http().with_http_client(client).with_protocol(Protocol::HttpBinary);
-        let exporter = exporter.with_endpoint(url).build();
+        let client = ReportingClient { client, is_failing: AtomicBool::new(false) };
+        let exporter = SpanExporter::builder().with_http().with_http_client(client).with_endpoint(url).build();
         let exporter =
             exporter.with_context(|| format!("cannot send traces to the OpenTelemetry collector address '{url}'"))?;
         let provider = SdkTracerProvider::builder()
-            .with_batch_exporter(CountingFailures { exporter, is_failing: AtomicBool::new(false) })
+            .with_batch_exporter(exporter)
             .with_id_generator(SampledIds::default())
             .with_resource(resource())
             .build();
-        SAMPLER.get_or_init(|| Config::default().sampler);
+        // The provider does not share its sampler, so create an equal one, without repeating its warnings.
+        let sampler = tracing::subscriber::with_default(NoSubscriber::new(), || Config::default().sampler);
+        let propagators = choices("OTEL_PROPAGATORS", &["tracecontext", "baggage", "none"]);
+        let continues_clients = propagators.is_empty() || propagators.contains(&"tracecontext");
+        SAMPLING.get_or_init(|| Sampling { sampler, continues_clients });
         Ok(Self(provider))
     }
 
@@ -209,7 +233,20 @@ impl Traces {
 
 /// Reads an environment variable. The specification treats an empty one as unset.
 pub(crate) fn variable(name: &str) -> Option<String> {
-    std::env::var(name).ok().filter(|value| !value.is_empty())
+    std::env::var(name).ok().map(|value| value.trim().to_owned()).filter(|value| !value.is_empty())
+}
+
+/// Reads a list in a standard variable that the SDK does not read. Warns about values that are not `supported`, and
+/// leaves them out.
+fn choices(name: &str, supported: &[&'static str]) -> Vec<&'static str> {
+    let find = |value: &str| {
+        let found = supported.iter().copied().find(|it| it.eq_ignore_ascii_case(value.trim()));
+        if found.is_none() {
+            tracing::warn!("ignoring '{value}' in {name}; expected one of: {}", supported.join(", "));
+        }
+        found
+    };
+    variable(name).unwrap_or_default().split_terminator(',').filter_map(find).collect()
 }
 
 /// Where to send traces, given the collector's `base` URL and the standard variables. `None` turns traces off.
@@ -223,21 +260,30 @@ pub(crate) fn collector_url(base: Option<&str>, variable: impl Fn(&str) -> Optio
     variable("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT").or(under_base)
 }
 
-/// The SDK's default client would ignore the variable for the CA, and fail on a host without CAs even for plain HTTP.
+/// The SDK's default client would ignore the variables for certificates, and fail on a host without CAs even for plain
+/// HTTP.
 fn http_client(url: &str) -> Result<reqwest::blocking::Client> {
     let setting =
         |name| ["TRACES_", ""].iter().find_map(|signal| variable(&format!("OTEL_EXPORTER_OTLP_{signal}{name}")));
     // This fails only if a provider is already installed.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    let _ = Arc::unwrap_or_clone(tls::provider()).install_default();
     let timeout_ms = setting("TIMEOUT").and_then(|text| text.parse().ok()).unwrap_or(EXPORT_TIMEOUT_MS);
     let mut client = reqwest::blocking::Client::builder()
         .no_proxy()
+        // A redirect would take the credentials in the headers to another host, perhaps without TLS.
+        .redirect(Policy::none())
         .timeout((timeout_ms > 0).then(|| Duration::from_millis(timeout_ms)));
+    let read = |file: &str| std::fs::read_to_string(file).with_context(|| format!("cannot read {file}"));
     if let Some(file) = setting("CERTIFICATE") {
-        let pem = std::fs::read(&file).with_context(|| format!("cannot read {file}"))?;
-        client = client.tls_certs_only(reqwest::Certificate::from_pem_bundle(&pem)?);
+        let cas = Certificate::from_pem_bundle(read(&file)?.as_bytes()).ok().filter(|cas| !cas.is_empty());
+        client = client.tls_certs_only(cas.with_context(|| format!("{file} has no valid certificate in PEM format"))?);
     } else if url.starts_with("http:") {
         client = client.tls_certs_only([]);
+    }
+    if let Some(file) = setting("CLIENT_CERTIFICATE") {
+        let key = setting("CLIENT_KEY").context("a client certificate needs OTEL_EXPORTER_OTLP_CLIENT_KEY too")?;
+        let identity = Identity::from_pem(format!("{}\n{}", read(&file)?, read(&key)?).as_bytes());
+        client = client.identity(identity.with_context(|| format!("{file} or {key} is not valid PEM"))?);
     }
     Ok(client.build()?)
 }
@@ -253,29 +299,37 @@ fn resource() -> Resource {
         .build()
 }
 
-/// An exporter that counts every failure, and logs the first in a row.
+/// An HTTP client that counts every failure, and logs the first in a row. The SDK would log each failed batch, and
+/// describe a refused connection or an untrusted certificate only as a "network error".
 #[derive(Debug)]
-struct CountingFailures {
-    exporter: OtlpExporter,
-    /// Whether the last export has failed.
+struct ReportingClient {
+    client: reqwest::blocking::Client,
+    /// Whether the last request has failed.
     is_failing: AtomicBool,
 }
 
-impl SpanExporter for CountingFailures {
-    async fn export(&self, batch: Vec<SpanData>) -> OTelSdkResult {
-        let result = self.exporter.export(batch).await;
-        let was_failing = self.is_failing.swap(result.is_err(), Ordering::Relaxed);
-        if let Err(error) = &result {
+#[async_trait::async_trait]
+impl HttpClient for ReportingClient {
+    async fn send_bytes(&self, request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
+        let result = self.client.execute(request.try_into()?);
+        let failure = match &result {
+            Ok(response) => (!response.status().is_success()).then(|| format!("status {}", response.status())),
+            Err(error) => anyhow::Chain::new(error).last().map(ToString::to_string),
+        };
+        let was_failing = self.is_failing.swap(failure.is_some(), Ordering::Relaxed);
+        if let Some(error) = failure {
             TRACE_EXPORT_FAILURES.counter().increment(1);
             if !was_failing {
                 tracing::warn!(%error, "cannot send traces to the collector");
             }
         }
-        result
-    }
-
-    fn set_resource(&mut self, resource: &Resource) {
-        self.exporter.set_resource(resource);
+        // The timeout covers only each read of the body, so an endless one would stop all exports. The SDK needs just the
+        // status and `Retry-After`.
+        let response = result?;
+        let mut head = Response::new(Bytes::new());
+        *head.status_mut() = response.status();
+        *head.headers_mut() = response.headers().clone();
+        Ok(head)
     }
 }
 
@@ -287,7 +341,7 @@ mod tests {
 
     #[test]
     fn a_trace_and_its_state_reach_the_next_process_unless_they_are_invalid_or_too_long() {
-        SAMPLER.get_or_init(|| Config::default().sampler);
+        SAMPLING.get_or_init(|| Sampling { sampler: Config::default().sampler, continues_clients: true });
         let unsampled = SAMPLED.replace("-01", "-00");
         let long = vec![format!("a={}", "x".repeat(200)); 3].join(",");
         for (parent, state, expected) in [
@@ -305,11 +359,38 @@ mod tests {
     }
 
     #[test]
+    fn a_request_that_its_caller_has_not_sampled_creates_no_span() {
+        SAMPLING.get_or_init(|| Sampling { sampler: Config::default().sampler, continues_clients: true });
+        for (parent, is_created) in [(SAMPLED, true), (&SAMPLED.replace("-01", "-00"), false), ("", true)] {
+            let caller = extract(|name| Vec::from_iter((name == "traceparent").then_some(parent)));
+            let mut calls = 0;
+            started(caller.as_ref(), || {
+                calls += 1;
+                Span::none()
+            });
+            assert_eq!(calls == 1, is_created, "{parent}");
+        }
+    }
+
+    #[test]
+    fn two_processes_of_one_binary_have_different_instance_ids() {
+        let [first, second] = [resource(), resource()].map(|it| it.get(&"service.instance.id".into()).unwrap());
+        assert_ne!(first, second);
+    }
+
+    #[test]
     fn a_collector_address_with_a_password_is_refused_without_repeating_it() {
         for url in ["http://me:secret@collector:4318", "http://me:secret word@collector", "me:secret@collector"] {
             let error = Traces::start(url).unwrap_err();
             let error = format!("{error:#}");
             assert!(error.contains("OTEL_EXPORTER_OTLP_HEADERS") && !error.contains("secret"), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_collector_address_must_be_an_http_url() {
+        for url in ["grpc://collector:4317", "localhost:4318", "collector", "/v1/traces", "http://collector:99999"] {
+            assert!(Traces::start(url).unwrap_err().to_string().contains("expected a URL"), "{url}");
         }
     }
 

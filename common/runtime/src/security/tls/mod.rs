@@ -77,7 +77,11 @@ use crate::{
 pub type Stream = Either<TcpStream, Box<TlsStream<TcpStream>>>;
 
 /// Returns the crypto provider for all TLS connections, which is `ring`.
-fn provider() -> Arc<CryptoProvider> {
+#[allow(
+    deprecated,
+    reason = "rustls prefers aws-lc for post-quantum key exchange, but that takes much longer to compile"
+)]
+pub(crate) fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
 
