@@ -4,7 +4,7 @@ use std::path::Path;
 
 use bazaar_runtime::{
     process::open_files,
-    storage::disk::{INFO_LOG_BYTES_MAX, INFO_LOGS_KEPT},
+    storage::disk::{INFO_LOG_BYTES_MAX, INFO_LOGS_KEPT, WRITEBACK_BYTES},
 };
 use rocksdb::{BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamilyDescriptor, DB, DBCompressionType, Options};
 
@@ -42,6 +42,7 @@ pub(super) fn open_writable(path: &Path) -> Result<DB, Fault> {
     options.set_keep_log_file_num(INFO_LOGS_KEPT);
     options.set_max_log_file_size(INFO_LOG_BYTES_MAX);
     options.set_max_background_jobs(2);
+    options.set_bytes_per_sync(WRITEBACK_BYTES);
     Ok(DB::open_cf_descriptors(&options, path, families())?)
 }
 

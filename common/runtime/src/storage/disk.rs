@@ -121,6 +121,9 @@ impl Space {
 pub const INFO_LOGS_KEPT: usize = 2;
 /// RocksDB rotates its diagnostic log at this size. By default, it does so only when it is opened.
 pub const INFO_LOG_BYTES_MAX: usize = 1 << 20;
+/// A replica's flushes and compactions start the writeback of their file after this many bytes. By default, RocksDB
+/// leaves all of a file, up to 64 MiB, to one final fsync, and the fsyncs of the Raft log queue behind it (ADR 0034).
+pub const WRITEBACK_BYTES: u64 = 1 << 20;
 
 /// Fails unless the disk of `directory` can take `bytes` more, and a replica with a database of `stored` bytes could then
 /// still start on it and accept trades. This call blocks.

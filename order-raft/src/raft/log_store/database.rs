@@ -7,7 +7,7 @@ use std::{
 
 use bazaar_runtime::{
     process::open_files,
-    storage::disk::{INFO_LOG_BYTES_MAX, INFO_LOGS_KEPT},
+    storage::disk::{INFO_LOG_BYTES_MAX, INFO_LOGS_KEPT, WRITEBACK_BYTES},
 };
 use bazaar_shop::codec::{self, DecodeError};
 use rocksdb::{
@@ -325,6 +325,7 @@ fn database_options() -> Options {
     // The flusher decides when the write-ahead log is synced.
     options.set_manual_wal_flush(true);
     options.set_max_background_jobs(BACKGROUND_JOBS_MAX);
+    options.set_bytes_per_sync(WRITEBACK_BYTES);
     options.set_max_open_files(open_files::percent(12).min(OPEN_FILES_MAX) as i32);
     // By default RocksDB starts 15 threads to open files, and aborts the process if it cannot.
     options.set_max_file_opening_threads(1);
