@@ -20,7 +20,7 @@ use bazaar_protocol::{
         raft_view::{BriefEvent, RecordedLog},
     },
 };
-use bazaar_runtime::storage::data_dir::write_durably;
+use bazaar_runtime::{http::json_line, storage::data_dir::write_durably};
 use parking_lot::Mutex;
 
 use crate::raft::{data_dir::EVENTS_FILE, status::ReplicaStatus};
@@ -148,13 +148,6 @@ fn read(path: &Path) -> io::Result<VecDeque<RaftEvent>> {
     Ok(ring)
 }
 
-/// Encodes an event as one line of JSON.
-fn line(event: &RaftEvent) -> Vec<u8> {
-    let mut line = serde_json::to_vec(event).expect("an event is plain JSON");
-    line.push(b'\n');
-    line
-}
-
 /// The file, and a copy of the events that it should hold.
 struct EventFile {
     path: PathBuf,
@@ -176,7 +169,7 @@ impl EventFile {
 
     /// Durably adds an event to the file. Rewrites the whole file if it is not open yet or has grown too long.
     fn write(&mut self, event: RaftEvent) -> io::Result<()> {
-        let line = line(&event);
+        let line = json_line(&event);
         push(&mut self.newest, event);
         self.open = Some(match self.open.take() {
             Some((mut file, lines)) if lines + 1 < FILE_LINES_MAX => {
@@ -191,7 +184,7 @@ impl EventFile {
 
     /// Replaces the file with the newest events. Returns it open for appending, with its line count.
     fn rewrite(&self) -> io::Result<(File, usize)> {
-        write_durably(&self.path, &self.newest.iter().flat_map(line).collect::<Vec<u8>>())?;
+        write_durably(&self.path, &self.newest.iter().flat_map(json_line).collect::<Vec<u8>>())?;
         Ok((fs::OpenOptions::new().append(true).open(&self.path)?, self.newest.len()))
     }
 }

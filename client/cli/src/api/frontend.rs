@@ -59,11 +59,6 @@ impl Deref for Frontend {
 }
 
 impl Frontend {
-    /// Creates a client for the frontend at `url`, without a certificate or a token.
-    pub fn new(url: &str) -> Result<Self> {
-        Self::reached_by(Access::default(), url)
-    }
-
     /// Creates a client for the frontend at `url`, with the credentials in `access`.
     pub fn reached_by(access: Access, url: &str) -> Result<Self> {
         Self::any_of(access, &[url.to_owned()])

@@ -50,7 +50,7 @@ mod trader;
 use std::{
     collections::BTreeMap,
     sync::Arc,
-    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
+    time::{Duration, Instant},
 };
 
 use anyhow::{Result, bail, ensure};
@@ -152,7 +152,7 @@ impl Load {
         assert!(plan.clients > 0 && !plan.stocks.is_empty(), "a load needs clients and stocks");
         open_files::raise_limit(plan.clients)?;
         let cluster_id = frontend.cluster_id().await;
-        let start_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64() * 1_000.0;
+        let start_ms = crate::api::election::now();
         let report = Mutex::new(LoadReport { requests: plan.lookups, ..LoadReport::default() });
         let shared = Arc::new(LoadState {
             frontend: frontend.clone(),
