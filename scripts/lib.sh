@@ -35,12 +35,6 @@ profile=(--release)
 # The whole workspace, so that all builds have the same features and share compiled dependencies.
 selection=(--workspace)
 
-# From now on, builds with the package profile: faster binaries, slower build.
-use_package_profile() {
-  bin=${bin%/release}/dist
-  profile=(--profile dist)
-}
-
 fail() {
   echo "error: $*" >&2
   exit 1
@@ -288,6 +282,12 @@ build() {
     fail "the build failed; see the messages above"
   # If Cargo's configuration names a target, the binaries are in a directory of that target.
   sed -n 's/.*"executable":"\([^"]*\)".*/\1/p' <<<"$built" | while read -r program; do link_into "$bin" "$program"; done
+}
+
+# Usage: require_programs DIRECTORY. Rejects the argument of --bin-dir unless it has our four binaries.
+require_programs() {
+  local program
+  for program in "${programs[@]}"; do [ -x "$1/$program" ] || refuse "$1 has no $program"; done
 }
 
 # Usage: link_into DIRECTORY FILE. Makes the file available in the directory, unless it is there already.

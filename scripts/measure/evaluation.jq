@@ -16,7 +16,7 @@ $sweep[0] as $sweep | $failover[0] as $failover
     + "and the slowest lookup \(map(.clients.lookup.max_ms) | max | round) ms." end;
 "# Evaluation
 \(if $quick == "" then "" else "\n**This was a quick run: its figures and observations mean nothing.**\n" end)
-`scripts/measure/evaluation` writes this page. All processes and the clients ran on one machine with \($sweep.processors) cores, with TLS and a token. [Performance](performance.md) covers throughput under high load.
+`scripts/measure/evaluation` wrote this page, with the binaries in `\($binaries)`. All processes and the clients ran on one machine with \($sweep.processors) cores, with TLS and a token.
 
 ## Cache effectiveness
 

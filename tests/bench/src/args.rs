@@ -11,16 +11,13 @@ pub struct Args {
     /// Measure only the service, not PostgreSQL.
     #[arg(long)]
     pub alone: bool,
-    /// Add 1 ms to each fsync and to each round trip between servers. Needs root and a new network namespace.
-    #[arg(long)]
-    pub zones: bool,
     /// One short run per row, as a smoke test. The figures are meaningless.
     #[arg(long)]
     pub quick: bool,
-    /// Only the rows with these names or prefixes ("wide", "sale-open"). An unknown name lists all rows.
+    /// The rows with these names or prefixes ("wide", "sale-open"), or "all". By default, those of the README.
     #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
     pub only: Vec<String>,
-    /// Write the results to this file as JSON.
+    /// Write the results to this file as JSON, and the chart of the long row to `long.svg` beside it.
     #[arg(long, value_name = "FILE")]
     pub out: Option<PathBuf>,
 }

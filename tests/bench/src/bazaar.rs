@@ -1,4 +1,6 @@
-//! Runs a new cluster with TLS and tokens.
+//! Runs a new cluster with the default settings. Like PostgreSQL in the comparison, it has no TLS and no tokens.
+
+use std::{fs, process::Command};
 
 use anyhow::{Context, Result, ensure};
 use bazaar_harness::{
@@ -9,12 +11,11 @@ use bazaar_harness::{
 };
 use bazaar_load::Target;
 use bazaar_protocol::api::{Data, StockView};
-use bazaar_runtime::security::{auth::tokens, tls::Connector};
 use futures::future::try_join_all;
 use serde::de::DeserializeOwned;
 
 use crate::{
-    load::{self, TOKEN},
+    load,
     measure::{child, repeat::Timing, usage::Group, zones},
     plan::STOCKS,
 };
@@ -36,21 +37,17 @@ pub struct ClusterStatus {
 impl Bazaar {
     /// Starts a new cluster for a measurement with this timing, and waits until it accepts trades.
     pub async fn start(timing: Timing) -> Result<Self> {
-        // The benchmark's own checks read without a token. A token that is sent is always verified.
-        let mut cluster = Cluster::prepare("[auth]\ntokens = \"tokens.toml\"\nanonymous_reads = true\n")?;
+        let mut cluster = Cluster::prepare("")?;
         // A quick run must pass on a busy machine too, where the default timeouts can cause an election.
         if timing != Timing::QUICK {
             cluster = cluster.with_product_timeouts()?;
         }
-        let entry = format!("[[token]]\nname = \"bench\"\nhash = \"{}\"\nscopes = [\"trade\"]\n", tokens::hash(TOKEN));
-        std::fs::write(cluster.directory().join("tokens.toml"), entry)?;
         cluster.write_stocks((0..STOCKS).map(|number| (format!("S{number}"), 15.99, LISTED_QUANTITY)))?;
         let sale = [("Ticket", LISTED_QUANTITY), ("SoldOut", 0)].map(|(name, quantity)| {
             format!("[[stock]]\nname = '{name}'\nprice = 49\nquantity = {quantity}\nmax_per_account = 4\n")
         });
         let file = cluster.directory().join("stocks.toml");
-        std::fs::write(&file, std::fs::read_to_string(&file)? + &sale.concat())?;
-        cluster.enable_tls()?;
+        fs::write(&file, fs::read_to_string(&file)? + &sale.concat())?;
         let wrapper = child::wrapper(None);
         let wrapper: Vec<&str> = wrapper.iter().map(String::as_str).collect();
         for name in cluster.names() {
@@ -75,6 +72,20 @@ impl Bazaar {
         Ok(ClusterStatus { term: raft.term, orders: raft.digest.number })
     }
 
+    /// Describes the leader's peak memory and its disk usage, for `docs/reference/limits.md`.
+    pub async fn footprint(&self) -> Result<String> {
+        let leader = Name::Replica(self.cluster.leader().await?);
+        let first_number = |text: &str| text.split_whitespace().next()?.parse::<u64>().ok();
+        let status = fs::read_to_string(format!("/proc/{}/status", self.cluster.process(leader)?.id()))?;
+        let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
+        let memory_mib = peak.and_then(first_number).context("/proc has no peak memory")? / 1_024;
+        // Snapshots are hard links, which `du` counts once.
+        let usage = Command::new("du").arg("-sm").arg(self.cluster.data(leader)).output()?.stdout;
+        let disk_mib = first_number(str::from_utf8(&usage)?).context("du printed no size")?;
+        let orders = self.status().await?.orders;
+        Ok(format!("with {orders} orders, the leader had used {memory_mib} MiB of memory, and {disk_mib} MiB of disk"))
+    }
+
     /// Checks that all replicas have the same orders and that trade volumes match them. Each order is for one unit.
     pub async fn check_consistency(&self) -> Result<()> {
         wait_until("all replicas have the same orders", || async {
@@ -94,6 +105,6 @@ impl Bazaar {
     }
 
     pub fn target(&self) -> Result<Target> {
-        load::target(&self.cluster.url(), &Connector::load(self.cluster.certificate("ca.pem"), None)?)
+        load::target(&self.cluster.url())
     }
 }

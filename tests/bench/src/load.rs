@@ -15,7 +15,6 @@ use crate::{
     plan::{Load, STOCKS, Tickets},
 };
 
-pub const TOKEN: &str = "a-token-of-the-usual-length-only-for-this-benchmark";
 const BATCH_TRADES: usize = 8_000;
 /// What a browser's `fetch` and a proxy add to a request.
 const BROWSER_HEADERS: [(&str, &str); 6] = [
@@ -27,10 +26,9 @@ const BROWSER_HEADERS: [(&str, &str); 6] = [
     ("x-forwarded-proto", "https"),
 ];
 
-/// The server at `url`, which gets the token and the headers of a browser.
-pub fn target(url: &str, connector: &Connector) -> Result<Target> {
-    let mut target = Target::new(url, connector)?;
-    target.headers.insert("authorization", format!("Bearer {TOKEN}").parse()?);
+/// The server at `url`, which gets the headers of a browser.
+pub fn target(url: &str) -> Result<Target> {
+    let mut target = Target::new(url, &Connector::default())?;
     for (name, value) in BROWSER_HEADERS {
         target.headers.insert(name, value.parse()?);
     }

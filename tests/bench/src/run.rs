@@ -3,6 +3,7 @@
 use std::{env, fs::File};
 
 use anyhow::{Context, Result, ensure};
+use bazaar_load::Target;
 use bazaar_runtime::process::output::print_line;
 
 use crate::{
@@ -10,19 +11,20 @@ use crate::{
     bazaar::Bazaar,
     load,
     measure::{
+        load_result::LoadResult,
         machine,
         repeat::{Timing, repeat},
-        usage::settle,
+        usage::{Group, settle},
         zones,
     },
-    plan::{Load, Row, rows, select},
+    plan::{Condition, Load, Row, select},
     postgres::Postgres,
     report::{document::Document, point::Point, progress::report, table},
 };
 
 /// Measures the selected rows, then prints and writes the results, even after a failure.
 pub async fn run(args: Args) -> Result<()> {
-    let rows = select(rows(), &args.only)?;
+    let rows = select(&args.only)?;
     // The figures of a quick run do not matter, so it needs neither a disk nor an idle machine.
     let _lock = if args.quick {
         None
@@ -30,40 +32,51 @@ pub async fn run(args: Args) -> Result<()> {
         machine::require_disk()?;
         Some(lock()?)
     };
-    let timing = if args.quick { Timing::QUICK } else { Timing::FULL };
-    let mut document = Document::new(timing)?;
-    let _zones = args.zones.then(zones::enter).transpose()?;
-    if args.zones {
-        document.notes.push(format!(
-            "simulated: each fsync and each round trip between servers took {} ms longer",
-            zones::DELAY_MS
-        ));
-    }
+    let mut document = Document::new(if args.quick { Timing::QUICK } else { Timing::FULL })?;
     let others: Vec<String> = machine::running_bazaars().iter().map(u32::to_string).collect();
     if !others.is_empty() {
-        document.notes.push(format!("other bazaar processes were running: {}", others.join(", ")));
+        let note = format!("other bazaar processes, which distort the figures, are running: {}", others.join(", "));
+        report(&note);
+        document.notes.push(note);
     }
+    let mut delays = None;
     for row in &rows {
+        if row.condition == Condition::Zones
+            && let Err(error) = delays.get_or_insert_with(zones::enter)
+        {
+            // Nobody should need root for the rest of the README's table. But a row that was asked for must not vanish.
+            let list = if args.only.is_empty() { &mut document.notes } else { &mut document.failures };
+            list.push(format!("skipped '{}': {error:#}", row.label));
+            continue;
+        }
         let result = measure(row, !args.alone && row.load != Load::Batches, &mut document).await;
-        document.note_failure(row.name, result);
+        document.note_failure(&row.name, result);
     }
     print_line(table::show(&document));
-    let failures = document.failures.join("; ");
     if let Some(file) = args.out {
         document.write(&file)?;
-        report(&format!("written to {}", file.display()));
     }
-    ensure!(failures.is_empty(), "{failures}");
+    ensure!(document.failures.is_empty(), "{}", document.failures.join("; "));
     Ok(())
 }
 
 /// Measures one row, then checks that the replicas agree and that the stocks match the orders.
 async fn measure(row: &Row, with_postgres: bool, document: &mut Document) -> Result<()> {
     report(&format!("starting a new cluster for {}", row.name));
-    let bazaar = Bazaar::start(document.timing).await?;
+    let timing = document.timing;
+    let bazaar = Bazaar::start(timing).await?;
     let term = bazaar.status().await?.term;
     let postgres = if with_postgres { Some(Postgres::start(row.load).await?) } else { None };
-    document.add(compare(&bazaar, postgres.as_ref(), row, document.timing).await?);
+    if row.condition == Condition::Sustained {
+        let timing = if timing == Timing::QUICK { timing } else { Timing::SUSTAINED };
+        document.add(sustain(&bazaar, postgres.as_ref(), row, timing).await?);
+        document.notes.push(bazaar.footprint().await?);
+    } else {
+        document.add(compare(&bazaar, postgres.as_ref(), row, timing).await?);
+    }
+    if let Some(postgres) = postgres {
+        postgres.check_consistency().await?;
+    }
     ensure!(bazaar.status().await?.term == term, "the load caused an election");
     bazaar.check_consistency().await
 }
@@ -95,15 +108,29 @@ async fn compare(bazaar: &Bazaar, postgres: Option<&Postgres>, row: &Row, timing
             }
         }
     }
-    let mut point = Point::new(row.name, row.clients, ours);
-    if let Some(postgres) = postgres {
-        postgres.check_consistency().await?;
-        point.postgres = Some(Box::new(Point::new("  PostgreSQL", row.clients, theirs)));
-    }
-    if !over_http.is_empty() {
-        point.postgres_over_http = Some(Box::new(Point::new("  PostgreSQL over HTTP", row.clients, over_http)));
-    }
-    Ok(point)
+    Ok(Point::compared(row, ours, theirs, over_http))
+}
+
+/// Loads the service with runs back to back, and then PostgreSQL over HTTP.
+async fn sustain(bazaar: &Bazaar, postgres: Option<&Postgres>, row: &Row, timing: Timing) -> Result<Point> {
+    let run_all = async |system: &str, target: Target, groups: Vec<Group>| {
+        load::run(&target, row.load, row.clients, timing.warm_up_s).await?;
+        let mut runs = Vec::new();
+        for number in 1..=timing.repeats {
+            let run = repeat(&groups, load::run(&target, row.load, row.clients, timing.duration_s)).await?;
+            let LoadResult { rate_per_s, p99_ms, max_ms, .. } = run.result;
+            report(&format!("{system}, run {number}: {rate_per_s:.0}/s, p99 {p99_ms:.1} ms, slowest {max_ms:.0} ms"));
+            runs.push(run);
+        }
+        settle(&groups).await?;
+        anyhow::Ok(runs)
+    };
+    let ours = run_all("stock bazaar", bazaar.target()?, bazaar.groups().await?).await?;
+    let over_http = match postgres {
+        Some(postgres) => run_all("PostgreSQL", postgres.target()?, postgres.groups()).await?,
+        None => Vec::new(),
+    };
+    Ok(Point::compared(row, ours, Vec::new(), over_http))
 }
 
 /// Prevents concurrent measurements. The kernel releases the lock when the process exits.

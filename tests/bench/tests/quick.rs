@@ -8,7 +8,10 @@ use std::{
     time::Instant,
 };
 
-use bazaar_bench::{measure::procfs::Stat, plan::rows};
+use bazaar_bench::{
+    measure::procfs::Stat,
+    plan::{Condition, rows},
+};
 use bazaar_harness::{
     process::send_signal,
     wait::{POLL_INTERVAL, WAIT_MAX},
@@ -59,25 +62,30 @@ fn run_with_a_replica() -> (Child, String) {
 fn quick_run() -> (String, Value) {
     let directory = TempDir::new().unwrap();
     let out = directory.path().join("figures/x.json");
-    let arguments = ["--quick", "--alone", "--out", out.to_str().unwrap()];
+    let arguments = ["--quick", "--alone", "--only", "hot,wide,batches,sale,long", "--out", out.to_str().unwrap()];
     let ended = Command::new(env!("CARGO_BIN_EXE_measure")).args(arguments).output().unwrap();
     let printed = String::from_utf8_lossy(&ended.stdout);
     let stderr = String::from_utf8_lossy(&ended.stderr);
     assert!(ended.status.success(), "{printed}\n{stderr}");
+    assert!(fs::read_to_string(out.with_file_name("long.svg")).unwrap().contains("<circle"));
     (printed.into_owned(), serde_json::from_slice(&fs::read(&out).unwrap()).unwrap())
 }
 
 #[test]
-fn a_quick_run_measures_every_row_and_writes_the_results() {
+fn a_quick_run_measures_every_row_without_delays_and_writes_the_results() {
     let (printed, document) = quick_run();
     let points = document["points"].as_array().unwrap();
-    assert_eq!(points.len(), rows().len(), "{printed}");
+    assert_eq!(points.len(), rows().iter().filter(|row| row.condition != Condition::Zones).count(), "{printed}");
     for point in points {
         let name = point["name"].as_str().unwrap();
         assert!(printed.lines().any(|line| line.trim_start().starts_with(name)), "{printed}");
         assert!(point["rate_per_s"]["median"].as_f64() > Some(0.0), "{point}");
         assert!(point["cpu_us_per_operation"]["leader"].as_f64() > Some(0.0), "{point}");
-        assert_eq!(point["lookups_us"]["p99"].as_f64() > Some(0.0), name.contains("mixed"), "{point}");
+        assert_eq!(
+            point["lookups_us"]["p99"].as_f64() > Some(0.0),
+            name.contains("mixed") || name == "long",
+            "{point}"
+        );
     }
 }
 

@@ -26,8 +26,8 @@ use crate::{
 /// The binaries that tests start.
 const BINARIES: [&str; 5] = ["bazaar", "bazaar-catalog", "bazaar-frontend", "bazaar-order-raft", "bazaar-sim"];
 /// The scripts set this variable to the directory with the binaries that they just built. It saves a Cargo invocation
-/// in each test process.
-const BIN_DIR_VARIABLE: &str = "BAZAAR_TEST_BIN_DIR";
+/// in each test process, and lets the benchmarks measure another build.
+pub const BIN_DIR_VARIABLE: &str = "BAZAAR_TEST_BIN_DIR";
 
 /// Path of a workspace binary. In a test, the first call builds the binaries from the current sources, with
 /// the profile of the test.
@@ -36,14 +36,14 @@ const BIN_DIR_VARIABLE: &str = "BAZAAR_TEST_BIN_DIR";
 /// If the build fails.
 pub fn binary(name: &str) -> PathBuf {
     static DIRECTORY: LazyLock<Result<PathBuf>> = LazyLock::new(|| {
+        if let Some(built) = env::var_os(BIN_DIR_VARIABLE) {
+            return Ok(project().join(built).canonicalize()?);
+        }
         let own = env::current_exe()?;
         let directory = own.parent().context("a binary has a parent directory")?;
         // Tools such as chaos are next to the binaries, and their scripts have built both.
         if directory.join(BINARIES[0]).exists() {
             return Ok(directory.into());
-        }
-        if let Some(built) = env::var_os(BIN_DIR_VARIABLE) {
-            return Ok(project().join(built).canonicalize()?);
         }
         refuse_settings()?;
         // The path of the running binary does not reveal the profile: examples in doc comments are in a temporary

@@ -10,6 +10,7 @@ pub struct LoadResult {
     pub rate_per_s: f64,
     pub p50_ms: f64,
     pub p99_ms: f64,
+    pub max_ms: f64,
     /// The median and the 99th percentile of the lookups alone, in microseconds. `None` if they were not measured.
     pub lookups_us: Option<(u64, u64)>,
 }
@@ -23,6 +24,7 @@ impl LoadResult {
             rate_per_s: results.rate_per_s(),
             p50_ms: all.p50_ms,
             p99_ms: all.p99_ms,
+            max_ms: all.max_ms,
             lookups_us: (results.lookup_latencies.count() > 0)
                 .then(|| (micros(lookups.p50_ms), micros(lookups.p99_ms))),
         }

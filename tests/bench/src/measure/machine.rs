@@ -10,6 +10,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
+use bazaar_harness::process::BIN_DIR_VARIABLE;
 use serde::Serialize;
 
 const SYNCS: usize = 101;
@@ -22,6 +23,8 @@ pub struct Machine {
     pub time: String,
     /// The project's Git revision, if this is a repository.
     pub revision: Option<String>,
+    /// The directory of the measured binaries, relative to the current directory if it is inside.
+    pub binaries: String,
     pub cores: usize,
     pub processor: String,
     pub kernel: String,
@@ -35,9 +38,12 @@ impl Machine {
     pub fn detect() -> Result<Self> {
         let processors = fs::read_to_string("/proc/cpuinfo")?;
         let model = processors.lines().find_map(|line| line.strip_prefix("model name")?.split_once(':'));
+        let binaries = env::var_os(BIN_DIR_VARIABLE)
+            .map_or_else(|| env::current_exe().map(|own| own.with_file_name("")), |set| Ok(set.into()))?;
         Ok(Self {
             time: output_of("date", &["-u", "+%Y-%m-%dT%H:%M:%SZ"]).context("date printed nothing")?,
             revision: output_of("git", &["describe", "--always", "--dirty"]),
+            binaries: binaries.strip_prefix(env::current_dir()?).unwrap_or(&binaries).display().to_string(),
             cores: std::thread::available_parallelism()?.get(),
             processor: model.map_or("unknown", |(_, name)| name).trim().to_owned(),
             kernel: fs::read_to_string("/proc/sys/kernel/osrelease")?.trim().to_owned(),

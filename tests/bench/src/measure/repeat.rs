@@ -18,6 +18,8 @@ pub struct Timing {
 
 impl Timing {
     pub const FULL: Self = Self { warm_up_s: 2, duration_s: 5, repeats: 5 };
+    /// One run per minute, for long enough that RocksDB compacts several times and takes a snapshot.
+    pub const SUSTAINED: Self = Self { warm_up_s: 2, duration_s: 60, repeats: 22 };
     /// A smoke test only.
     pub const QUICK: Self = Self { warm_up_s: 1, duration_s: 1, repeats: 1 };
 }

@@ -1,4 +1,4 @@
-//! Simulates a cloud for `--zones`: each server has a network disk and its own availability zone.
+//! Simulates a cloud for the `zones` rows: each server has a network disk and its own availability zone.
 //!
 //! Clients stay next to their HTTP server, because their distance would add the same time to both systems. pgbench has
 //! no such server, and is one round trip from PostgreSQL.
@@ -21,7 +21,7 @@ const ALL: &str = "all";
 /// The library that slows a process's fsyncs, and the environment variables that load it. [`enter`] sets them.
 static SLOW_DISKS: OnceLock<(Shim, [String; 3])> = OnceLock::new();
 
-/// Adds the delays for all processes that start from now on. Keep the returned directory until they exit.
+/// Adds the delays for this thread and all processes that it starts from now on. Keep the returned directory until they exit.
 pub fn enter() -> Result<TempDir> {
     zones::separate(Duration::from_millis(DELAY_MS))?;
     let directory = TempDir::new()?;
@@ -35,18 +35,23 @@ pub fn enter() -> Result<TempDir> {
     Ok(directory)
 }
 
-/// The environment of each child process, as `NAME=VALUE`. It is empty without `--zones`.
+/// Whether the delays apply.
+pub fn is_entered() -> bool {
+    SLOW_DISKS.get().is_some()
+}
+
+/// The environment of each child process, as `NAME=VALUE`. It is empty before [`enter`].
 pub fn variables() -> &'static [String] {
     SLOW_DISKS.get().map_or(&[], |(_, variables)| variables)
 }
 
-/// Runs `write`, which must make `system` sync. With `--zones`, fails if no sync was delayed, because the comparison would
+/// Runs `write`, which must make `system` sync. After [`enter`], fails if no sync was delayed, because the comparison would
 /// then favour that system.
 pub async fn expect_slow_syncs<T>(system: &str, write: impl Future<Output = Result<T>>) -> Result<T> {
     let Some((shim, _)) = SLOW_DISKS.get() else { return write.await };
     let before = shim.slow_sync_count(ALL)?;
     let result = write.await?;
-    ensure!(shim.slow_sync_count(ALL)? > before, "cannot delay the syncs of {system}; measure without --zones");
+    ensure!(shim.slow_sync_count(ALL)? > before, "cannot delay the syncs of {system}");
     Ok(result)
 }
 

@@ -22,6 +22,7 @@ pub fn parse(printed: &str, logs: &[String]) -> Result<LoadResult> {
         rate_per_s: value(printed, "tps = ").context("pgbench printed no throughput")?,
         p50_ms: ms(0.5),
         p99_ms: ms(0.99),
+        max_ms: ms(1.0),
     })
 }
 

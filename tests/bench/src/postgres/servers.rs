@@ -9,15 +9,8 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail, ensure};
-use bazaar_harness::{
-    faults::zones::NearPort,
-    ports::Ports,
-    process::{Process, binary},
-    wait::POLL_INTERVAL,
-    wait_until,
-};
+use bazaar_harness::{faults::zones::NearPort, ports::Ports, process::Process, wait::POLL_INTERVAL, wait_until};
 use bazaar_load::Target;
-use bazaar_runtime::security::tls::Connector;
 use tempfile::TempDir;
 
 use super::{pgbench, script};
@@ -48,6 +41,8 @@ const SETTINGS: [&str; 11] = [
 const CALL_MAX: Duration = Duration::from_secs(120);
 /// Time for all servers to stop before they are killed.
 const END_MAX: Duration = Duration::from_secs(10);
+/// About how many connections pgbench opens in a second, with the simulated delays.
+const CONNECTIONS_PER_S: u64 = 64;
 /// Time that pgbench may need in addition to the load's duration.
 const SLACK: Duration = Duration::from_secs(60);
 
@@ -94,7 +89,8 @@ impl Postgres {
         let address = format!("127.0.0.1:{}", self.port(SERVERS));
         let primary = format!("host=127.0.0.1 port={} user={USER}", self.port(0));
         let log = self.directory.path().join("http.log");
-        self.http = Some(child::start(&child::wrapper(None), &binary("postgres-http"), [address, primary], &log)?);
+        let server = std::env::current_exe()?.with_file_name("postgres-http");
+        self.http = Some(child::start(&child::wrapper(None), &server, [address, primary], &log)?);
         wait_until("the HTTP server of PostgreSQL listens", || async { self.target().ok()?.connect().await.ok() })
             .await
             .map(drop)
@@ -160,6 +156,8 @@ impl Postgres {
         }
         let prefix = scratch.path().join("log").to_string_lossy().into_owned();
         let port = self.port(0);
+        // The time limit of pgbench includes connecting, which its throughput leaves out.
+        let duration_s = duration_s + if zones::is_entered() { clients / CONNECTIONS_PER_S } else { 0 };
         let clients = clients.to_string();
         let duration = duration_s.to_string();
         // pgbench rejects more threads than clients. Two threads are enough for all loads here.
@@ -210,7 +208,7 @@ impl Postgres {
 
     /// The HTTP server in front of the primary.
     pub fn target(&self) -> Result<Target> {
-        load::target(&format!("http://127.0.0.1:{}", self.port(SERVERS)), &Connector::default())
+        load::target(&format!("http://127.0.0.1:{}", self.port(SERVERS)))
     }
 }
 

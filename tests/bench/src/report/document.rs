@@ -3,11 +3,15 @@
 use std::{fs, path::Path};
 
 use anyhow::{Context, Result};
+use bazaar_cli::output::chart::{Chart, Series, svg_file};
 use serde::Serialize;
 
 use crate::{
-    measure::{machine::Machine, repeat::Timing},
-    report::{point::Point, progress::report_point},
+    measure::{load_result::LoadResult, machine::Machine, repeat::Timing},
+    report::{
+        point::Point,
+        progress::{report, report_point},
+    },
 };
 
 #[derive(Debug, Clone, Serialize)]
@@ -36,17 +40,41 @@ impl Document {
         }
     }
 
-    /// Replaces the file atomically, so that a failure keeps the old one.
+    /// Writes the JSON to `file`, and the chart of a sustained load to `long.svg` beside it.
     pub fn write(&self, file: &Path) -> Result<()> {
-        let shown = file.display();
-        let new = file.with_extension("new");
-        let write = || -> Result<()> {
-            if let Some(directory) = file.parent() {
-                fs::create_dir_all(directory)?;
-            }
-            fs::write(&new, serde_json::to_string_pretty(self)? + "\n")?;
-            Ok(fs::rename(&new, file)?)
-        };
-        write().with_context(|| format!("cannot write {shown}"))
+        replace(file, serde_json::to_string_pretty(self)? + "\n")?;
+        match self.points.iter().find(|point| !point.minutes.is_empty()) {
+            Some(point) => replace(&file.with_file_name("long.svg"), chart(point)),
+            None => Ok(()),
+        }
     }
+}
+
+/// Draws the 99th percentile and the throughput of each minute.
+fn chart(point: &Point) -> String {
+    let chart = |title: &str, unit, figure: fn(&LoadResult) -> f64| {
+        let systems = [("bazaar", Some(point)), ("PostgreSQL", point.postgres_over_http.as_deref())];
+        let lines = systems.into_iter().filter_map(|(name, point)| {
+            Some(Series { name, points: (1..).map(f64::from).zip(point?.minutes.iter().map(figure)).collect() })
+        });
+        Chart::new(title.into(), "minute", unit, lines.collect())
+    };
+    let charts = [
+        chart("99th percentile of each minute", "milliseconds", |minute| minute.p99_ms),
+        chart("Throughput", "requests per second", |minute| minute.rate_per_s),
+    ];
+    svg_file("Latency and throughput under sustained load", &charts)
+}
+
+/// Replaces the file atomically, so that a failure keeps the old one.
+fn replace(file: &Path, text: String) -> Result<()> {
+    let new = file.with_extension("new");
+    let write = || {
+        file.parent().map_or(Ok(()), fs::create_dir_all)?;
+        fs::write(&new, text)?;
+        fs::rename(&new, file)
+    };
+    write().with_context(|| format!("cannot write {}", file.display()))?;
+    report(&format!("written to {}", file.display()));
+    Ok(())
 }

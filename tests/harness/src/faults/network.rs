@@ -304,7 +304,7 @@ pub(super) fn ip(arguments: &[&str], lines: &str) -> Result<()> {
     ip_output(arguments, lines).map(drop)
 }
 
-pub(super) fn ip_output(arguments: &[&str], lines: &str) -> Result<String> {
+fn ip_output(arguments: &[&str], lines: &str) -> Result<String> {
     let words: Vec<String> = ["ip"].iter().chain(arguments).map(|word| (*word).to_owned()).collect();
     run("ip", &words, lines)
 }

@@ -5,7 +5,6 @@
 
 use std::{
     fs,
-    num::NonZeroU64,
     sync::{Arc, mpsc},
     thread,
     time::{Duration, Instant},
@@ -14,20 +13,21 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use tun_tap::{Iface, Mode};
 
-use super::{
-    network::{ip, ip_output},
-    shaper::spawn_urgent,
-};
+use super::{network::ip, shaper::spawn_urgent};
 
 const PACKET_BYTES_MAX: usize = 9_000;
 
-/// Delays all packets to 127.0.0.1 by half of `round_trip`, until this process ends.
+/// Moves this thread into a new network namespace, so that nobody else is affected, and delays all packets to 127.0.0.1
+/// there by half of `round_trip`. The threads and processes that it starts from now on share the namespace.
 ///
 /// # Errors
-/// Unless this process runs as root in a new network namespace, so that nobody else is affected.
+/// Unless this process runs as root, with the right to create namespaces.
 pub fn separate(round_trip: Duration) -> Result<()> {
-    let is_new = ip_output(&["link", "show", "up"], "")?.trim().is_empty();
-    ensure!(is_new, "cannot delay packets: this network is in use; run under 'unshare --net'");
+    ensure!(cfg!(target_os = "linux"), "the delays need Linux");
+    #[cfg(target_os = "linux")]
+    #[expect(deprecated, reason = "`unshare` is unsafe only with `FILES`, which we do not pass")]
+    rustix::thread::unshare(rustix::thread::UnshareFlags::NEWNET)
+        .context("the delays need root, for a network namespace")?;
     let device = Arc::new(Iface::without_packet_info("zones", Mode::Tun).context("cannot create a TUN device")?);
     // Otherwise the kernel drops packets with a loopback address on any other device.
     for (setting, value) in [("route_localnet", "1"), ("accept_local", "1"), ("rp_filter", "0")] {
@@ -55,7 +55,8 @@ pub fn separate(round_trip: Duration) -> Result<()> {
     });
     spawn_urgent(move || {
         // By default, Linux ends each sleep up to 50 µs late, which would add a tenth to the delay.
-        let _ = rustix::thread::set_current_timer_slack(Some(NonZeroU64::MIN));
+        #[cfg(target_os = "linux")]
+        let _ = rustix::thread::set_current_timer_slack(Some(std::num::NonZeroU64::MIN));
         for (arrival, packet) in packets {
             thread::sleep(arrival.saturating_duration_since(Instant::now()));
             // TCP retransmits a packet that is lost here.
