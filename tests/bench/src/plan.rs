@@ -119,6 +119,14 @@ mod tests {
     }
 
     #[test]
+    fn the_table_of_the_readme_has_the_default_rows() {
+        let lines = include_str!("../../../README.md").lines().skip_while(|line| !line.starts_with("| workload"));
+        let shown: Vec<&str> = lines.skip(2).map_while(|line| line.split('|').nth(1)).map(str::trim).collect();
+        let measured: Vec<String> = select(&[]).unwrap().into_iter().map(|row| row.label).collect();
+        assert_eq!(shown, measured);
+    }
+
+    #[test]
     fn no_row_without_delays_follows_one_with_them() {
         let all = select(&["all".into()]).unwrap();
         assert_eq!(all, rows());
