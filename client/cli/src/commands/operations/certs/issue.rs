@@ -9,7 +9,7 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use rcgen::{
     BasicConstraints, Certificate, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose,
-    date_time_ymd,
+    PKCS_ECDSA_P256_SHA256, date_time_ymd,
 };
 use x509_parser::parse_x509_certificate;
 
@@ -24,6 +24,14 @@ const CA_DAYS: u32 = 3_650;
 const CLOCK_SKEW_MAX: Duration = Duration::from_secs(3_600);
 const DAY: Duration = Duration::from_secs(24 * 3_600);
 
+/// Generates a private key for a CA or a process.
+///
+/// It uses the curve P-256 rather than rcgen's default, P-384. Every TLS handshake signs with such a key, and ring is
+/// many times faster with P-256.
+pub(crate) fn new_key() -> Result<KeyPair> {
+    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).context("cannot generate a key")
+}
+
 /// A CA with its private key.
 pub(crate) struct Issuer {
     params: CertificateParams,
@@ -33,7 +41,7 @@ pub(crate) struct Issuer {
 impl Issuer {
     /// Creates a CA with a new key.
     pub(crate) fn new() -> Result<Self> {
-        Self::of(KeyPair::generate().context("cannot generate a key")?)
+        Self::of(new_key()?)
     }
 
     /// Loads a CA from its private key in PEM format. The key is enough, because all our CAs have the
@@ -85,7 +93,7 @@ impl Issuer {
 
     /// Returns a new certificate and its key, in PEM format.
     pub(crate) fn issue(&self, subject: &Subject, days: u32) -> Result<(String, String)> {
-        let key = KeyPair::generate().context("cannot generate a key")?;
+        let key = new_key()?;
         Ok((self.sign(subject, days, &key)?.pem(), key.serialize_pem()))
     }
 

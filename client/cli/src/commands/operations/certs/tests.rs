@@ -6,6 +6,7 @@ use bazaar_runtime::{
     Tls,
     security::tls::{Connector, Peer},
 };
+use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256};
 use tempfile::TempDir;
 use tokio::net::{TcpListener, TcpStream};
 
@@ -55,6 +56,16 @@ fn keys_are_private_and_nothing_is_overwritten() {
     let refused = format!("{:#}", initialised(dir.path()).unwrap_err());
     assert!(refused.contains("already has a CA"), "{refused}");
     assert_eq!(std::fs::read(certs.join("replica-1.key")).unwrap(), before);
+}
+
+#[test]
+fn keys_use_the_curve_with_fast_handshakes() {
+    let dir = TempDir::new().unwrap();
+    initialised(dir.path()).unwrap();
+    for name in ["certs/ca.key", "certs/frontend.key"] {
+        let key = KeyPair::from_pem(&std::fs::read_to_string(dir.path().join(name)).unwrap()).unwrap();
+        assert_eq!(key.algorithm(), &PKCS_ECDSA_P256_SHA256, "{name}");
+    }
 }
 
 /// The CA's key is often stored elsewhere, so a directory without it may be in use.

@@ -27,7 +27,7 @@ use crate::{
     commands::operations::certs::{
         CA, CA_KEY, DAYS_DEFAULT, Subject,
         files::{self, NewFile},
-        issue::Issuer,
+        issue::{Issuer, new_key},
     },
 };
 
@@ -224,7 +224,7 @@ impl Materials {
         let key = if !self.new_keys && path.symlink_metadata().is_ok() {
             KeyPair::from_pem(&read_config_file(&path)?).with_context(|| format!("invalid key {}", path.display()))?
         } else {
-            let key = KeyPair::generate().context("cannot generate a key")?;
+            let key = new_key()?;
             files.push(NewFile::secret(path.clone(), key.serialize_pem()));
             key
         };

@@ -1,6 +1,7 @@
 use std::{collections::BTreeMap, fs, os::unix::fs::PermissionsExt as _};
 
 use clap::Parser;
+use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256};
 use tempfile::TempDir;
 
 use super::*;
@@ -58,6 +59,16 @@ fn each_secret_is_private_and_in_one_bundle() {
     let hosts = |file| Vec::from_iter(names_of_file(&dir.path().join(file)).unwrap());
     assert_eq!(hosts("host-1/certs/replica-1.pem"), ["10.0.0.1", "a.example", "replica-1.bazaar.internal"]);
     assert_eq!(hosts("host-2/certs/replica-2.pem"), ["fd00::2", "replica-2.bazaar.internal"]);
+}
+
+#[test]
+fn keys_use_the_curve_with_fast_handshakes() {
+    let dir = TempDir::new().unwrap();
+    run_in(&dir, "a").unwrap();
+    for name in ["ca.key", "host-1/certs/frontend.key"] {
+        let key = KeyPair::from_pem(&fs::read_to_string(dir.path().join(name)).unwrap()).unwrap();
+        assert_eq!(key.algorithm(), &PKCS_ECDSA_P256_SHA256, "{name}");
+    }
 }
 
 #[test]
