@@ -410,6 +410,8 @@ fn backups_and_restores_leave_room_for_trades_and_refuse_a_mounted_log() -> Resu
     with_local_cluster(
         r#"bazaar backup b; bazaar cluster stop; mv data was; mkdir data; export -f refused; export cluster
         unshare --mount bash -euxc '
+          # Only this namespace sees the data directory of these processes.
+          trap "bazaar cluster stop" EXIT
           mount -t tmpfs -o size=400m none data; cp -a was/. data; bazaar cluster start; bazaar buy GameStart 1
           fallocate -l $(($(df -B1 --output=avail data | tail -n 1) - 80 * 2**20)) data/filler
           for command in "backup data/b" "backup data/all --keep 7" "recover was/replica-1 --to data/b" "restore b --discard-orders $cluster"; do
