@@ -171,7 +171,14 @@ fn crypto_provider() -> Result<Arc<CryptoProvider>, SetupError> {
     let provider = CryptoProvider::get_default().cloned();
     #[cfg(feature = "ring")]
     #[allow(deprecated, reason = "newer versions of rustls prefer aws-lc, which takes much longer to compile")]
-    let provider = provider.or_else(|| Some(Arc::new(rustls::crypto::ring::default_provider())));
+    let provider = provider.or_else(|| {
+        use rustls::crypto::ring::{
+            default_provider,
+            kx_group::{SECP256R1, SECP384R1, X25519},
+        };
+        // The default starts with P-384. The service does not accept that, so it would cost another round trip.
+        Some(Arc::new(CryptoProvider { kx_groups: vec![X25519, SECP256R1, SECP384R1], ..default_provider() }))
+    });
     let hint = "call rustls's CryptoProvider::install_default first, or enable stock-bazaar's 'ring' feature";
     provider.ok_or_else(|| SetupError(format!("no TLS crypto provider is installed; {hint}")))
 }

@@ -10,13 +10,14 @@ use bazaar_runtime::{
     serve,
 };
 use rcgen::{BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair};
+use rustls::{HandshakeKind, NamedGroup};
 use tempfile::TempDir;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
     time::timeout,
 };
-use tokio_util::sync::CancellationToken;
+use tokio_util::{either::Either, sync::CancellationToken};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -312,4 +313,18 @@ async fn errors_name_the_wrong_file() {
     fs::write(directory.file("ca.pem"), "").unwrap();
     directory.sign_catalog();
     assert!(refused(Identity::Catalog).contains("no certificate in"));
+}
+
+/// By default, rustls prefers P-384, which takes several times as long.
+#[tokio::test]
+async fn the_key_exchange_uses_a_fast_curve() {
+    let directory = Directory::new();
+    directory.sign_catalog();
+    let served = served(&directory).await;
+    let connector = directory.connector(Some(directory.sign("peer", &["frontend.bazaar.internal"])));
+    let stream = TcpStream::connect(&served.address).await.unwrap();
+    let Either::Right(stream) = connector.to_host(stream, "127.0.0.1").await.unwrap() else { panic!("no TLS") };
+    let (_, connection) = stream.get_ref();
+    assert_eq!(connection.negotiated_key_exchange_group().unwrap().name(), NamedGroup::X25519);
+    assert_eq!(connection.handshake_kind(), Some(HandshakeKind::Full), "the client had to send a second hello");
 }

@@ -54,7 +54,13 @@ use bazaar_protocol::{
 };
 use rustls::{
     ClientConfig, RootCertStore, ServerConfig,
-    crypto::{CryptoProvider, ring},
+    crypto::{
+        CryptoProvider,
+        ring::{
+            self,
+            kx_group::{SECP256R1, SECP384R1, X25519},
+        },
+    },
     server::{NoServerSessionStorage, WantsServerCert},
 };
 use tokio::net::{TcpListener, TcpStream};
@@ -76,13 +82,14 @@ use crate::{
 /// A plaintext (left) or TLS (right) connection, for protocols other than HTTP.
 pub type Stream = Either<TcpStream, Box<TlsStream<TcpStream>>>;
 
-/// Returns the crypto provider for all TLS connections, which is `ring`.
+/// Returns the crypto provider for all TLS connections, which is `ring`. Its clients offer the fastest key exchange
+/// first.
 #[allow(
     deprecated,
     reason = "rustls prefers aws-lc for post-quantum key exchange, but that takes much longer to compile"
 )]
 pub(crate) fn provider() -> Arc<CryptoProvider> {
-    Arc::new(ring::default_provider())
+    Arc::new(CryptoProvider { kx_groups: vec![X25519, SECP256R1, SECP384R1], ..ring::default_provider() })
 }
 
 /// Returns a builder for an HTTP client that uses no proxy and trusts no certificate. It does not load the system CA
@@ -106,7 +113,10 @@ fn client_config() -> rustls::ConfigBuilder<ClientConfig, rustls::WantsVerifier>
 
 /// Starts building a server TLS configuration. The caller must add a client verifier.
 fn server_config() -> rustls::ConfigBuilder<ServerConfig, rustls::WantsVerifier> {
-    ServerConfig::builder_with_provider(provider())
+    // Whatever the order, a rustls server chooses P-384 if it can, and a handshake then takes several times as much CPU
+    // time. Every TLS 1.3 client supports P-256 (RFC 8446, section 9.1).
+    let provider = CryptoProvider { kx_groups: vec![X25519, SECP256R1], ..Arc::unwrap_or_clone(provider()) };
+    ServerConfig::builder_with_provider(Arc::new(provider))
         .with_safe_default_protocol_versions()
         .expect("ring supports the default versions")
 }
