@@ -20,7 +20,7 @@
 //! 1. `LogStore::write_entries` writes the entry to RocksDB without syncing, and to a cache of the newest entries
 //!    (`log_store/recent.rs`). From now on the entry can be read.
 //! 2. The flusher thread (`log_store/flusher.rs`) syncs RocksDB's write-ahead log. Entries that arrive during this
-//!    fsync share the next one.
+//!    fsync share the next one. The records overwrite padding, which makes the fsync cheaper (`log_store/padding.rs`).
 //! 3. The flusher writes "synced up to entry 42" into a small file beside the database, the *sync mark*
 //!    (`log_store/sync_mark.rs`).
 //! 4. The flusher tells Raft that the entry is stored, and Raft acknowledges it to the leader.
@@ -46,6 +46,6 @@ pub mod formats;
 pub mod log_store;
 pub mod ports;
 pub mod problems;
-pub(crate) mod record_types;
+pub(crate) mod records;
 pub mod status;
 pub mod types;

@@ -34,7 +34,7 @@ const INSERT_NEAR_PREVIOUS_KEY: &str = "memtable_insert_with_hint_prefix_extract
 
 /// Opens the state database at `path` for writing, or creates it.
 pub(super) fn open_writable(path: &Path) -> Result<DB, Fault> {
-    crate::raft::record_types::check(path)?;
+    crate::raft::records::check(path)?;
     let mut options = options();
     options.create_if_missing(true);
     options.create_missing_column_families(true);
@@ -48,7 +48,7 @@ pub(super) fn open_writable(path: &Path) -> Result<DB, Fault> {
 
 /// Opens the state database or checkpoint at `path` without changing it.
 pub(super) fn open_to_read(path: &Path) -> Result<DB, Fault> {
-    crate::raft::record_types::check(path)?;
+    crate::raft::records::check(path)?;
     let rejects_write_ahead_files = false;
     Ok(DB::open_cf_descriptors_read_only(&options(), path, families(), rejects_write_ahead_files)?)
 }

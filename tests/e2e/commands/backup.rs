@@ -429,7 +429,7 @@ fn a_recovery_with_a_gap_writes_nothing_to_a_pipe() -> Result<()> {
     with_local_cluster(
         r#"bazaar buy GameStart 1 -n 200; bazaar check; bazaar cluster stop; mkdir scratch; export TMPDIR=$PWD/scratch
         rm -r data/replica-1/state
-        for log in data/replica-1/raft/*.log; do truncate -s $(($(tr -d '\0' <$log | wc -c) / 2)) $log; done
+        for log in data/replica-1/raft/*.log; do truncate -s $(($(tr -d '\0\377' <$log | wc -c) / 2)) $log; done
         refused 'has a gap' sh -c 'bazaar recover data/replica-1 --to - >piped'
         [ ! -s piped ]; rmdir scratch
         refused 'missing log entries' bazaar recover data/replica-1 --to file; bazaar backup inspect file"#,

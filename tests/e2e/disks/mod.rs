@@ -15,7 +15,12 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use bazaar_harness::{Cluster, Name, cluster::wait_success, faults::disk::files, wait_until};
+use bazaar_harness::{
+    Cluster, Name,
+    cluster::wait_success,
+    faults::disk::{files, used_length},
+    wait_until,
+};
 use bazaar_order_raft::state_machine::snapshot::current_generation;
 use rocksdb::{BottommostLevelCompaction, CompactOptions, DB, Options};
 
@@ -80,7 +85,7 @@ async fn stop_and_compact(cluster: &mut Cluster, id: u64) -> Result<()> {
 /// Flips a bit in a file, and thus in all its hard links.
 fn flip(file: &Path, at: fn(usize) -> usize) -> Result<()> {
     let mut bytes = fs::read(file)?;
-    let position = at(bytes.len());
+    let position = at(used_length(file)? as usize);
     bytes[position] ^= 1;
     // In place, because a running replica may be reading the file.
     fs::File::options().write(true).open(file)?.write_all(&bytes)?;

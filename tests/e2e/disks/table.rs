@@ -14,7 +14,7 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use bazaar_harness::{
     Cluster, Name,
-    faults::disk::{copy_directory, files},
+    faults::disk::{copy_directory, files, used_length},
     wait_until,
 };
 use regex::Regex;
@@ -120,7 +120,7 @@ impl Table {
                 let applies = match corruption {
                     Deleted => true,
                     OlderCopy => self.older_copy(path).is_some(),
-                    _ => fs::read(intact.join(path)).is_ok_and(|bytes| !bytes.is_empty()),
+                    _ => intact.join(path).is_file() && used_length(&intact.join(path))? > 0,
                 };
                 if applies {
                     let both = [Others::Healthy, Others::BehindAndLeaderDown];
@@ -144,8 +144,8 @@ impl Table {
         let target = self.cluster.data(Name::Replica(VICTIM)).join(path);
         let remove = || if target.is_dir() { fs::remove_dir_all(&target) } else { fs::remove_file(&target) };
         let mut bytes = fs::read(&target).unwrap_or_default();
-        let record = middle_record(path, &bytes);
-        let length = bytes.len();
+        let length = if target.is_file() { used_length(&target)? as usize } else { 0 };
+        let record = middle_record(path, &bytes[..length]);
         match corruption {
             Corruption::HeaderBit => bytes[record] ^= 1,
             // The record then seems to extend beyond the end of the file, like a torn write.

@@ -83,6 +83,23 @@ fn a_power_cut_removes_unsynced_data() -> Result<()> {
 
 #[test]
 #[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "needs Linux with glibc")]
+fn a_power_cut_undoes_some_unsynced_overwrites_of_a_write_ahead_file() -> Result<()> {
+    let fixture = Fixture::start()?;
+    fs::create_dir(fixture.data().join("raft"))?;
+    let file = fixture.data().join("raft/1.log");
+    fs::write(&file, [0xff; 20_000])?;
+    let overwrite = "dd if=/dev/zero of=raft/1.log status=none conv=notrunc";
+    ensure!(fixture.run(&format!("{overwrite},fsync bs=1000 count=1 && {overwrite} bs=19000 count=1"))?.0);
+    let lost = fixture.cut_power()?;
+    let bytes = fs::read(file)?;
+    let undone = bytes[..19_000].iter().filter(|byte| **byte == 0xff).count() as u64;
+    ensure!(bytes.len() == 20_000 && bytes[..1_000] == [0; 1_000], "synced bytes were lost");
+    ensure!(lost.bytes == undone && (1..18_000).contains(&undone), "{lost:?}");
+    Ok(())
+}
+
+#[test]
+#[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "needs Linux with glibc")]
 fn a_power_cut_keeps_synced_data() -> Result<()> {
     let fixture = Fixture::start()?;
     ensure!(fixture.append("log", true)? && fixture.append("log", true)?);

@@ -1,9 +1,10 @@
 /* Preloaded into a process (LD_PRELOAD) to inject disk and clock faults.
  *
  * SHIM_DATA is the directory whose files are watched. SHIM_DIRECTORY has the control files:
- *   synced     Written here: a line "FILE LENGTH" for every successful sync of a file, and "FILE directory FILE/NAME/..." for
- *              every successful sync of a directory. FILE is the inode and the creation time in nanoseconds, since new files
- *              often reuse the inode of a removed one. A power failure may remove everything that is not listed.
+ *   synced     Written here: a line "FILE LENGTH OFFSET" for every successful sync of a file, and "FILE directory
+ *              FILE/NAME/..." for every successful sync of a directory. FILE is the inode and the creation time in
+ *              nanoseconds, since new files often reuse the inode of a removed one. OFFSET is where the descriptor writes
+ *              next. A power failure may remove everything that is not listed.
  *   fail       While it exists, every sync fails with EIO and adds a line "FILE failed". Like Linux, the test then treats
  *              the data as lost: a later sync does not write it.
  *   slow       While it exists, every sync takes that many milliseconds longer and adds a line "FILE slow".
@@ -129,6 +130,7 @@ static int watched_sync(int file, sync_function *real) {
     static __thread char line[65536];
     char self[64];
     /* Read before the sync, which need not cover what is written meanwhile. */
+    off_t offset = lseek(file, 0, SEEK_CUR);
     struct stat before;
     int known = fstat(file, &before) == 0 && identity(file, "", self, sizeof self), length = -1;
     if (wait_if_slow() && known) record(line, snprintf(line, sizeof line, "%s slow\n", self));
@@ -140,7 +142,7 @@ static int watched_sync(int file, sync_function *real) {
     if (known && S_ISDIR(before.st_mode))
         length = directory_line(file, self, line, sizeof line);
     else if (known)
-        length = snprintf(line, sizeof line, "%s %jd\n", self, (intmax_t)before.st_size);
+        length = snprintf(line, sizeof line, "%s %jd %jd\n", self, (intmax_t)before.st_size, (intmax_t)offset);
     int result = real(file);
     if (result == 0 && length > 0) record(line, length);
     return result;

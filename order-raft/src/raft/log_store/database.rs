@@ -12,13 +12,14 @@ use bazaar_runtime::{
 use bazaar_shop::codec::{self, DecodeError};
 use rocksdb::{
     BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType, DBRecoveryMode,
-    IteratorMode, LogLevel, Options, ReadOptions, WriteBatch, properties::LIVE_SST_FILES_SIZE,
+    FlushOptions, IteratorMode, LogLevel, Options, ReadOptions, WriteBatch, properties::LIVE_SST_FILES_SIZE,
 };
 
-use super::{LogOwner, SYNC_MARK_FILE};
+use super::LogOwner;
 use crate::raft::{
     fault::Fault,
     formats::{HasFormat, Plain},
+    records,
     types::Entry,
 };
 
@@ -47,9 +48,6 @@ const WRITE_BUFFERS_MAX: i32 = 3;
 const BLOCK_CACHE_BYTES: usize = 8 * 1024 * 1024;
 const BACKGROUND_JOBS_MAX: i32 = 2;
 const OPEN_FILES_MAX: usize = 256;
-/// RocksDB flushes column families when the write-ahead log exceeds this size. Without a limit, the rarely written
-/// `meta` would keep old files alive.
-const WAL_BYTES_MAX: u64 = 256 * 1024 * 1024;
 
 /// The log's RocksDB database, with one column family for entries and one for records such as the vote. Both share one
 /// write-ahead log, so a crash never keeps a later write and loses an earlier one.
@@ -62,13 +60,19 @@ pub(super) struct Database {
 #[derive(Default)]
 pub(super) struct LogBatch(WriteBatch);
 
+#[cfg(test)]
+impl LogBatch {
+    /// The size of the changes in the write-ahead log.
+    pub(super) fn bytes(&self) -> usize {
+        self.0.size_in_bytes()
+    }
+}
+
 impl Database {
     /// Opens the database, or creates it.
     pub(super) fn open(path: &Path) -> anyhow::Result<Self> {
-        let mut options = database_options();
-        options.set_wal_recovery_mode(recovery_mode(path));
-        crate::raft::record_types::check(path)?;
-        let db = DB::open_cf_descriptors(&options, path, families()).map_err(|error| {
+        records::check(path)?;
+        let db = DB::open_cf_descriptors(&database_options(), path, families()).map_err(|error| {
             Fault::from(&error).during(format_args!("cannot open the Raft log in {}", path.display()))
         })?;
         Ok(Self { db, path: path.to_owned() })
@@ -76,20 +80,14 @@ impl Database {
 
     /// Opens a database that no process uses, without modifying any files.
     pub(super) fn open_read_only(path: &Path) -> anyhow::Result<Self> {
-        Self::open_read_only_with(path, recovery_mode(path))
-    }
-
-    /// Like [`Self::open_read_only`]; `mode` says which write-ahead log corruption is tolerated.
-    pub(super) fn open_read_only_with(path: &Path, mode: DBRecoveryMode) -> anyhow::Result<Self> {
         // Check for the directory first, because RocksDB would create a missing one even when it opens read-only.
         if !path.try_exists()? {
             return Err(corrupt(path, "the directory is missing").into());
         }
         let mut options = database_options();
-        options.set_wal_recovery_mode(mode);
         options.create_if_missing(false);
         options.create_missing_column_families(false);
-        crate::raft::record_types::check(path)?;
+        records::check(path)?;
         let rejects_write_ahead_files = false;
         let db = DB::open_cf_descriptors_read_only(&options, path, families(), rejects_write_ahead_files).map_err(
             |error| Fault::from(&error).during(format_args!("cannot open the Raft log in {}", path.display())),
@@ -161,14 +159,11 @@ impl Database {
     /// Writes all data that RocksDB holds in memory to table files, and starts a new write-ahead file. The earlier
     /// write-ahead files are then no longer needed.
     pub(super) fn save_memory(&self) -> Result<(), Fault> {
-        // RocksDB starts a new write-ahead file only when it has something to flush. So write a harmless record to
-        // `meta`, and flush that family first. In the other order, an entry could still go to the old file after the
-        // entries were flushed.
+        // RocksDB starts a new write-ahead file only when it has something to flush. So write a harmless record.
         let mut changes = LogBatch::default();
         self.put_meta(&mut changes, HAS_SYNC_MARK, &());
         self.write(changes)?;
-        let families = [self.meta(), self.log()];
-        families.into_iter().try_for_each(|family| self.db.flush_cf(family)).map_err(|error| Fault::from(&error))
+        Ok(self.db.flush_cfs_opt(&[self.meta(), self.log()], &FlushOptions::default())?)
     }
 
     /// Deletes files that hold only entries up to and including `last`. This takes effect immediately and survives a
@@ -305,18 +300,6 @@ pub(super) fn corrupt(path: &Path, what: &str) -> io::Error {
     Fault::corrupt(format_args!("the Raft log in {} is corrupt: {what}", path.display())).into()
 }
 
-/// Chooses how RocksDB treats unreadable records in its write-ahead log when it opens the database at `path`.
-fn recovery_mode(path: &Path) -> DBRecoveryMode {
-    if path.with_file_name(SYNC_MARK_FILE).exists() {
-        // The log ends before the first unreadable record, because a power failure can leave any bytes after the last
-        // sync. The sync mark decides whether the rest was acknowledged.
-        DBRecoveryMode::PointInTime
-    } else {
-        // Nothing would detect lost records, so only an incomplete last one is allowed.
-        DBRecoveryMode::TolerateCorruptedTailRecords
-    }
-}
-
 /// Database-wide RocksDB options for the log. Each column family also has its own.
 fn database_options() -> Options {
     let mut options = Options::default();
@@ -324,12 +307,17 @@ fn database_options() -> Options {
     options.create_missing_column_families(true);
     // The flusher decides when the write-ahead log is synced.
     options.set_manual_wal_flush(true);
+    // The log ends before the first unreadable record, because padding follows the last one, and a power failure can
+    // leave any bytes after the last sync. The sync mark decides whether the rest was acknowledged.
+    options.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
+    // Flush both column families together. Otherwise `meta` would keep a write-ahead file alive whose entries are in a
+    // table file already. If padding is left at its end, RocksDB would then report the database as inconsistent.
+    options.set_atomic_flush(true);
     options.set_max_background_jobs(BACKGROUND_JOBS_MAX);
     options.set_bytes_per_sync(WRITEBACK_BYTES);
     options.set_max_open_files(open_files::percent(12).min(OPEN_FILES_MAX) as i32);
     // By default RocksDB starts 15 threads to open files, and aborts the process if it cannot.
     options.set_max_file_opening_threads(1);
-    options.set_max_total_wal_size(WAL_BYTES_MAX);
     options.set_keep_log_file_num(INFO_LOGS_KEPT);
     options.set_max_log_file_size(INFO_LOG_BYTES_MAX);
     options.set_log_level(LogLevel::Warn);

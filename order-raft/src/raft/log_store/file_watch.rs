@@ -1,41 +1,41 @@
-//! Detects when Raft log files are deleted while the replica runs, for example by a job that cleans up `*.log`.
+//! Looks after the write-ahead file that RocksDB is writing: keeps it [padded](super::padding), and detects when it is
+//! deleted while the replica runs, for example by a job that cleans up `*.log`.
 //!
 //! Writes and syncs of a deleted file still succeed, so the replica would keep acknowledging entries that are gone
 //! after a restart. The loss can be repaired, because RocksDB also has the content of its write-ahead files in memory.
-//! The watch makes RocksDB write that content to table files.
+//! The watch makes RocksDB write that content to table files. Older files need no watch: RocksDB does the same with
+//! their content as soon as it starts the next one.
 
 use std::{
-    collections::BTreeSet,
-    fs,
     path::{Path, PathBuf},
     sync::{Arc, Weak},
 };
 
-use super::database::{Database, corrupt};
+use super::{
+    database::{Database, corrupt},
+    padding::{AHEAD_BYTES, pad, write_ahead_files},
+};
 use crate::raft::fault::Fault;
 
 /// Watches the write-ahead files of the log's database.
 pub(super) struct FileWatch {
     path: PathBuf,
     db: Weak<Database>,
-    /// The numbers of the write-ahead files that may hold the only durable copy of a write.
-    needed: BTreeSet<u64>,
+    /// The number of the newest write-ahead file that a check has seen.
+    newest: u64,
 }
 
 impl FileWatch {
-    /// Starts watching `db`, which has just been opened. At that point, only its newest write-ahead file is needed.
+    /// Starts watching `db`, which has just been opened. At that point, it has only one write-ahead file.
     pub(super) fn new(db: &Arc<Database>) -> Self {
-        let path = db.path().to_owned();
-        let needed = write_ahead_files(&path).and_then(|found| found.last().copied()).into_iter().collect();
-        Self { path, db: Arc::downgrade(db), needed }
+        Self { path: db.path().to_owned(), db: Arc::downgrade(db), newest: 0 }
     }
 
     pub(super) fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Checks that the needed write-ahead files still exist. If one is missing, saves its content again from memory.
-    /// RocksDB itself deletes a file about every 256 MiB; that false alarm costs only one small table file. Blocks.
+    /// Pads the newest write-ahead file. If that is missing, saves its content again from memory. Blocks.
     ///
     /// # Errors
     /// If the database itself is gone, or cannot be written.
@@ -45,40 +45,28 @@ impl FileWatch {
         if matches!(self.path.join("CURRENT").try_exists(), Ok(false)) {
             return Err(corrupt(&self.path, "its files were deleted while it was in use").into());
         }
-        let Some(found) = write_ahead_files(&self.path) else { return Ok(()) };
-        let newest = self.needed.last().copied().unwrap_or(0);
-        if !found.is_empty() && self.needed.is_subset(&found) {
-            // Nothing is missing. From now on, also watch the files that RocksDB has created since the last check.
-            self.needed.extend(found.range(newest..));
+        let Ok(mut files) = write_ahead_files(&self.path) else { return Ok(()) };
+        if let Some((number, file)) = files.pop()
+            && number >= self.newest
+        {
+            self.newest = number;
+            // The log is only slower without padding. If the disk is failing, the next fsync reports that.
+            let _ = pad(&file, AHEAD_BYTES);
             return Ok(());
         }
         let Some(db) = self.db.upgrade() else { return Ok(()) };
+        // Saving starts a new write-ahead file. If that is deleted as well, the next check saves again.
         db.save_memory()
             .map_err(|fault| fault.during(format_args!("cannot write the Raft log in {}", self.path.display())))?;
-        if found.is_empty() {
-            tracing::warn!("the *.log files in {} held orders but were deleted; saved them again", self.path.display());
-        }
-        // Saving started a new write-ahead file, and only that one is needed now. If it has been deleted as well, the
-        // next check finds no file and saves again.
-        if let Some(found) = write_ahead_files(&self.path) {
-            self.needed = found.last().copied().into_iter().collect();
-        }
+        tracing::warn!("the *.log files in {} held orders but were deleted; saved them again", self.path.display());
         Ok(())
     }
 }
 
-/// The numbers of the files `NUMBER.log` in `directory`; `None` if the directory cannot be listed.
-fn write_ahead_files(directory: &Path) -> Option<BTreeSet<u64>> {
-    let mut numbers = BTreeSet::new();
-    for file in fs::read_dir(directory).ok()? {
-        let name = file.ok()?.file_name();
-        numbers.extend(name.to_str().and_then(|name| name.strip_suffix(".log")?.parse::<u64>().ok()));
-    }
-    Some(numbers)
-}
-
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
     use crate::raft::log_store::{database::LogBatch, test_entries::blank};
 
@@ -94,9 +82,9 @@ mod tests {
             db.write(changes).unwrap();
             db.sync().unwrap();
             if index < 3 {
-                for number in write_ahead_files(&path).unwrap() {
+                for (_, file) in write_ahead_files(&path).unwrap() {
                     // RocksDB may be deleting an old one.
-                    let _ = fs::remove_file(path.join(format!("{number:06}.log")));
+                    let _ = fs::remove_file(file);
                 }
             }
             watch.check().unwrap();

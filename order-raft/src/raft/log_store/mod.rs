@@ -10,6 +10,7 @@ mod alignment;
 mod database;
 mod file_watch;
 mod flusher;
+mod padding;
 mod recent;
 pub(crate) mod salvaged;
 pub mod stopped;
@@ -151,10 +152,16 @@ impl LogStore {
         on_fatal: impl Fn(Fault) + Send + Sync + 'static,
         sync: impl Fn(&Database) -> Result<(), Fault> + Send + 'static,
     ) -> anyhow::Result<Self> {
-        if SyncMark::read(path)?.is_some() {
-            // Check the log read-only first: opening a corrupt log for writing would delete everything after the
-            // corruption.
-            check_complete(&Database::open_read_only(path)?)?;
+        let has_mark = SyncMark::read(path)?.is_some();
+        padding::seal(path).map_err(|error| {
+            Fault::from(error).during(format_args!("cannot open the Raft log in {}", path.display()))
+        })?;
+        // Check the log read-only first: opening a corrupt log for writing would delete everything after the corruption.
+        match Database::open_read_only(path) {
+            Ok(db) => drop(check_complete(&db)?),
+            Err(error) if has_mark => return Err(error),
+            // The log is new, or the first start crashed while it created the database.
+            Err(_) => {}
         }
         let db = Arc::new(Database::open(path)?);
         let mark = check_complete(&db)?;

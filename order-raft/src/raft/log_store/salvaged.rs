@@ -3,7 +3,6 @@
 use std::{io, path::Path};
 
 use anyhow::Result;
-use rocksdb::DBRecoveryMode;
 
 use super::{
     LogOwner, check_complete,
@@ -33,11 +32,8 @@ pub(crate) struct SalvagedLog {
 impl SalvagedLog {
     /// Opens the log in the directory `path`. Fails if no part of it can be read.
     pub(crate) fn open(path: &Path) -> Result<Self> {
-        let (db, mut error) = match Database::open_read_only(path) {
-            Ok(db) => (db, None),
-            // This mode stops at the first corrupt write, and so shows the log as it was at an earlier time.
-            Err(error) => (Database::open_read_only_with(path, DBRecoveryMode::PointInTime)?, Some(error)),
-        };
+        let db = Database::open_read_only(path)?;
+        let mut error = None;
         let meta = || -> io::Result<(Option<LogOwner>, Option<LogId>, Option<LogId>)> {
             Ok((db.meta_record(OWNER)?, db.meta_record(PURGED)?, db.meta_record(COMMITTED)?.flatten()))
         };

@@ -169,7 +169,7 @@ impl SyncMarkFile {
 }
 
 impl MarkFile {
-    /// The background thread's main loop. It checks that the log's files still exist. It syncs the mark if the mark
+    /// The background thread's main loop. It lets `files` look after the write-ahead files. It syncs the mark if the mark
     /// differs from `synced`, the last synced one, or if the last sync was a second ago. It exits when the sender of
     /// `dropped` is dropped.
     fn keep_synced(

@@ -15,7 +15,7 @@ use super::{Chaos, Check, SMALL_DISK_REPLICA, expect_recovery, happened};
 use crate::{
     Name,
     faults::{
-        disk::{copy_directory, empty_directory, files},
+        disk::{copy_directory, empty_directory, files, used_length},
         shim::Lost,
     },
     wait::{POLL_INTERVAL, WAIT_MAX},
@@ -152,11 +152,12 @@ impl Chaos {
         let id = self.pick_follower().await?;
         let name = Name::Replica(id);
         self.cluster.kill(name);
-        let files =
-            files(&self.cluster.data(name))?.into_iter().filter(|file| file.metadata().is_ok_and(|it| it.len() > 0));
+        let files = files(&self.cluster.data(name))?
+            .into_iter()
+            .filter(|file| used_length(file).is_ok_and(|length| length > 0));
         let files: Vec<PathBuf> = files.collect();
         let file = self.pick(&files);
-        let place = self.rng.random_range(0..file.metadata()?.len());
+        let place = self.rng.random_range(0..used_length(&file)?);
         let bit = self.rng.random_range(0..8);
         flip(&file, place, 1 << bit)?;
         self.cluster.launch(name, false)?;

@@ -16,7 +16,10 @@ use super::{
     dice::Dice,
     faults::{Fault, Injection, Resource},
 };
-use crate::{kernel::call::Signal, shim::files};
+use crate::{
+    kernel::call::Signal,
+    shim::{files, used_length},
+};
 
 /// A replica repairs itself three times, and then waits for an operator.
 const HARMS_MAX: usize = 3;
@@ -107,7 +110,7 @@ pub(super) fn corrupt_a_file(dice: &Dice, node: Node, parts: &[&str]) -> Result<
     let data = node.data();
     let mut candidates: Vec<PathBuf> = files(&data).unwrap_or_default();
     candidates.retain(|file| parts.iter().any(|part| file.starts_with(data.join(part))));
-    candidates.retain(|file| file.metadata().is_ok_and(|metadata| metadata.len() > 0));
+    candidates.retain(|file| used_length(file).is_ok_and(|length| length > 0));
     // Most bytes of a real replica are in such files.
     if !dice.one_in(3) {
         candidates.retain(|file| has_extension(file, "sst") || has_extension(file, "log"));
@@ -117,7 +120,7 @@ pub(super) fn corrupt_a_file(dice: &Dice, node: Node, parts: &[&str]) -> Result<
     }
     let path = dice.pick(&candidates);
     let file = File::options().read(true).write(true).open(&path)?;
-    let offset = (file.metadata()?.len() as f64 * dice.random(0.0..1.0)) as u64;
+    let offset = (used_length(&path)? as f64 * dice.random(0.0..1.0)) as u64;
     Ok(Some(match dice.random(0..6) {
         0 => {
             fs::remove_file(&path)?;

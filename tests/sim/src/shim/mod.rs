@@ -5,23 +5,24 @@
 //! file to its synced length, or to a random length between that and its end. The monotonic clock is never changed, because
 //! leases depend on it, see `docs/internals/leases.md`.
 //!
-//! Truncation matches file systems that extend a file only after its data is written (ext4 with ordered data, XFS). Zeros or
-//! old blocks at the end of a file are not simulated, and files that were removed or replaced do not come back.
+//! Truncation matches file systems that extend a file only after its data is written (ext4 with ordered data, XFS). The
+//! write-ahead files of the Raft log are overwritten, so they also lose a random subset of their unsynced sectors. Files that
+//! were removed or replaced do not come back.
 
 mod power;
 
 use std::{
     fmt::Display,
-    fs::{self, File, OpenOptions, Permissions},
+    fs::{self, File, OpenOptions},
     io::ErrorKind,
-    os::unix::fs::{FileExt as _, PermissionsExt as _},
+    os::unix::fs::FileExt as _,
     path::{Path, PathBuf},
 };
 
 use anyhow::{Context, Result, ensure};
 use rand::rngs::StdRng;
 
-pub use self::power::{Lost, files};
+pub use self::power::{Lost, files, used_length};
 
 const LIBRARY: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/shim.so"));
 
@@ -121,12 +122,6 @@ impl Shim {
         let mut reads = [0; 8];
         File::open(self.controls(process).join("clock"))?.read_exact_at(&mut reads, 8)?;
         Ok(i64::from_ne_bytes(reads))
-    }
-
-    /// Lets another user's process record its syncs too.
-    pub fn share_records(&self, process: impl Display + Copy) -> Result<()> {
-        let records = File::create(self.controls(process).join("synced"))?;
-        Ok(records.set_permissions(Permissions::from_mode(0o666))?)
     }
 
     /// How many syncs of a process were delayed.

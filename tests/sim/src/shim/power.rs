@@ -5,7 +5,7 @@ use std::{
     fmt::{self, Write as _},
     fs::{self, File, Metadata},
     ops::AddAssign,
-    os::unix::fs::MetadataExt as _,
+    os::unix::fs::{FileExt as _, MetadataExt as _},
     path::{Path, PathBuf},
     time::UNIX_EPOCH,
 };
@@ -19,11 +19,14 @@ pub(super) const FAILED: &str = "failed";
 pub(super) const SLOW: &str = "slow";
 /// Recorded before the names in a directory.
 const DIRECTORY: &str = "directory ";
+/// The byte that follows the records of a write-ahead file; see `order-raft/src/raft/log_store/padding.rs`.
+const PADDING: u8 = 0xff;
+const SECTOR_BYTES: u64 = 512;
 
 /// What a power failure removed.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub struct Lost {
-    /// Files that were truncated.
+    /// Files that were truncated, or lost sectors.
     pub files: u64,
     pub bytes: u64,
     /// Files and directories that disappeared or got their old name back, because their directory was not synced.
@@ -49,10 +52,18 @@ impl fmt::Display for Lost {
 /// a removed one.
 type Identity = String;
 
-/// The synced length of each file, and the synced names in each directory.
+/// A file at the time of its last sync.
+#[derive(Debug, Default, Clone, Copy)]
+struct SyncedFile {
+    length: u64,
+    /// Where its writer continued. In a write-ahead file, the rest was padding.
+    offset: u64,
+}
+
+/// The synced part of each file, and the synced names in each directory.
 #[derive(Debug, Default)]
 struct Synced {
-    sizes: HashMap<Identity, u64>,
+    files: HashMap<Identity, SyncedFile>,
     directories: HashMap<Identity, BTreeMap<String, Identity>>,
 }
 
@@ -73,15 +84,48 @@ pub(super) fn cut(records: &str, data: &Path, with_names: bool, rng: &mut StdRng
         let metadata = path.metadata()?;
         let file = identity(&metadata);
         let written = metadata.len();
-        let synced = synced.sizes.get(&file).copied().unwrap_or(0).min(written);
+        let synced = synced.files.get(&file).copied().unwrap_or_default();
         // Files of a checkpoint are hard links and appear twice.
         if !seen.insert(file) {
             continue;
         }
-        if written > synced {
-            let left = cut_file(&path, synced, written, rng)?;
-            lost.files += 1;
-            lost.bytes += written - left;
+        let mut bytes =
+            if written > synced.length { written - cut_file(&path, synced.length, written, rng)? } else { 0 };
+        if is_write_ahead(&path) {
+            bytes += lose_sectors(&path, synced, rng)?;
+        }
+        lost.files += u64::from(bytes > 0);
+        lost.bytes += bytes;
+    }
+    Ok(lost)
+}
+
+/// Whether this is a write-ahead file of the Raft log.
+fn is_write_ahead(path: &Path) -> bool {
+    path.extension().is_some_and(|extension| extension == "log") && path.parent().is_some_and(|it| it.ends_with("raft"))
+}
+
+/// The length of a file, without the padding of a write-ahead file. Corruption in padding has no effect.
+pub fn used_length(path: &Path) -> Result<u64> {
+    if !is_write_ahead(path) {
+        return Ok(path.metadata()?.len());
+    }
+    Ok(fs::read(path)?.iter().rposition(|byte| *byte != PADDING).map_or(0, |last| last as u64 + 1))
+}
+
+/// Gives half of the unsynced sectors of a write-ahead file their earlier content: padding, or zeros where the file has
+/// grown since. Returns how many bytes that were.
+fn lose_sectors(path: &Path, synced: SyncedFile, rng: &mut StdRng) -> Result<u64> {
+    let file = File::options().write(true).open(path)?;
+    let used = used_length(path)?;
+    let mut lost = 0;
+    for sector in synced.offset / SECTOR_BYTES..used.div_ceil(SECTOR_BYTES) {
+        let start = synced.offset.max(sector * SECTOR_BYTES);
+        let end = used.min((sector + 1) * SECTOR_BYTES);
+        if rng.random_bool(0.5) {
+            let earlier = Vec::from_iter((start..end).map(|offset| if offset < synced.length { PADDING } else { 0 }));
+            file.write_all_at(&earlier, start)?;
+            lost += earlier.len() as u64;
         }
     }
     Ok(lost)
@@ -98,7 +142,7 @@ fn cut_file(path: &Path, synced: u64, written: u64, rng: &mut StdRng) -> Result<
 pub(super) fn records_of(data: &Path) -> Result<String> {
     let metadata = data.metadata()?;
     if !metadata.is_dir() {
-        return Ok(format!("{} {}\n", identity(&metadata), metadata.len()));
+        return Ok(format!("{} {length} {length}\n", identity(&metadata), length = metadata.len()));
     }
     let mut names = String::new();
     let mut below = String::new();
@@ -124,7 +168,8 @@ impl Synced {
             } else if what == FAILED {
                 failed.insert(file);
             } else if what != SLOW && !failed.contains(file) {
-                synced.sizes.insert(file.into(), what.parse().with_context(invalid)?);
+                let (length, offset) = what.split_once(' ').with_context(invalid)?;
+                synced.files.insert(file.into(), SyncedFile { length: length.parse()?, offset: offset.parse()? });
             }
         }
         Ok(synced)

@@ -1,5 +1,6 @@
 //! Log store tests against a real database.
 
+mod power;
 mod write_order;
 
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -291,8 +292,14 @@ async fn nothing_is_acknowledged_after_a_failed_sync() {
 }
 
 fn write_ahead_log(directory: &TempDir) -> std::path::PathBuf {
-    let files = std::fs::read_dir(path(directory)).unwrap().map(|entry| entry.unwrap().path());
-    files.filter(|file| file.extension().is_some_and(|extension| extension == "log")).max().unwrap()
+    padding::write_ahead_files(&path(directory)).unwrap().pop().unwrap().1
+}
+
+/// The content of a write-ahead file, without its padding.
+fn records_in(file: &Path) -> Vec<u8> {
+    let mut bytes = std::fs::read(file).unwrap();
+    bytes.truncate(bytes.iter().rposition(|byte| *byte != padding::PADDING).map_or(0, |last| last + 1));
+    bytes
 }
 
 #[tokio::test]
@@ -306,12 +313,13 @@ async fn corruption_at_any_synced_byte_is_detected_and_leaves_the_file_as_it_is(
             log.save_vote(&Vote::new(2, RaftId::initial(2))).await.unwrap();
         }
         let file = write_ahead_log(&directory);
-        let intact = std::fs::read(&file).unwrap();
+        let intact = records_in(&file);
         drop(log);
         for position in 0..intact.len() {
             let mut flipped = intact.clone();
             flipped[position] ^= 0x10;
-            for bytes in [&flipped, &intact[..position]] {
+            let padded = |bytes: &[u8]| [bytes, &[padding::PADDING; 100]].concat();
+            for bytes in [&flipped, &intact[..position], &padded(&flipped), &padded(&intact[..position])] {
                 std::fs::write(&file, bytes).unwrap();
                 let error = LogStore::open(&path(&directory), |_| {}).unwrap_err();
                 let Fault { kind, message } = Fault::within(&error).unwrap();
@@ -338,12 +346,12 @@ async fn a_power_failure_may_leave_anything_after_the_last_sync() {
         append(&mut log, [blank(1, 0)]).await;
         let file = write_ahead_log(&directory);
         let mark = directory.path().join(SYNC_MARK_FILE);
-        let synced = std::fs::read(&file).unwrap().len();
+        let synced = records_in(&file).len();
         let old_mark = std::fs::read(&mark).unwrap();
         append(&mut log, [normal(1, 1, 40_000)]).await;
         append(&mut log, [blank(1, 2)]).await;
         drop(log);
-        let mut bytes = std::fs::read(&file).unwrap();
+        let mut bytes = records_in(&file);
         tear(&mut bytes, synced);
         std::fs::write(file, bytes).unwrap();
         std::fs::write(mark, old_mark).unwrap();
@@ -368,8 +376,11 @@ fn only_a_log_that_never_had_a_sync_mark_opens_without_one() {
     drop(database::Database::open(&path(&directory)).unwrap());
     drop(open(&directory));
     std::fs::remove_file(directory.path().join(SYNC_MARK_FILE)).unwrap();
+    let file = write_ahead_log(&directory);
+    padding::pad(&file, padding::AHEAD_BYTES).unwrap();
     let fault = Fault::within(&LogStore::open(&path(&directory), |_| {}).unwrap_err());
     assert_eq!(fault, Some(corrupt(&path(&directory), "its 'synced' file is missing").into()));
+    assert!(file.exists(), "the log was opened for writing");
 }
 
 impl LogStore {

@@ -1,8 +1,9 @@
-//! Detects a kind of file corruption that would make RocksDB hang when it opens a database.
+//! Reads the record headers of RocksDB's manifests and write-ahead logs, to find those that RocksDB would mishandle.
 //!
-//! Manifests and write-ahead logs consist of records. If a flipped bit gives a record one of the types of a recycled
-//! log, RocksDB 11.8 rereads its header forever, before it verifies the checksum (`log::Reader::ReadPhysicalRecord`).
-//! The replica would hang at each start, without a message or a repair. We never recycle logs.
+//! One such header makes RocksDB hang when it opens a database. If a flipped bit gives a record one of the types of a
+//! recycled log, RocksDB 11.8 rereads its header forever, before it verifies the checksum
+//! (`log::Reader::ReadPhysicalRecord`). The replica would hang at each start, without a message or a repair. We never
+//! recycle logs, so [`check`] reports these types as corruption.
 
 use std::{
     fs::{self, File},
@@ -18,41 +19,59 @@ use super::fault::Fault;
 const BLOCK_BYTES: u64 = 32 * 1024;
 /// The size of a record's header: four bytes of checksum, two of length, and one for the type.
 const HEADER_BYTES: usize = 7;
+/// Where the length is in a header.
+pub(super) const LENGTH_OFFSET: u64 = 4;
+
+/// What precedes the content of a record. Its checksum may be wrong.
+pub(super) struct Header {
+    /// The size of the content in bytes.
+    pub(super) length: u16,
+    pub(super) record_type: u8,
+}
 
 /// Fails if a file of the database in `directory` has a record that would make RocksDB hang. Call this before opening
 /// the database. All other corruption, and unreadable files, are left for RocksDB to report. Blocks.
 pub(crate) fn check(directory: &Path) -> Result<(), Fault> {
+    // The numbers are RocksDB's record types for recycled logs.
+    let is_recycled = |header: &Header| matches!(header.record_type, 5..=8 | 11 | 131);
     for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
         let name = entry.file_name();
         let name = name.to_string_lossy();
         let has_records = name.starts_with("MANIFEST-") || name.ends_with(".log");
-        if has_records && File::open(entry.path()).is_ok_and(has_recycled_type) {
+        if has_records && find(&entry.path(), is_recycled).is_some() {
             return Err(Fault::corrupt(format_args!("{} has a record of an invalid type", entry.path().display())));
         }
     }
     Ok(())
 }
 
-/// Whether RocksDB, reading this file, would reach a record with one of the types that only recycled logs have.
-fn has_recycled_type(file: File) -> bool {
+/// The offset of the first wanted header that RocksDB could reach in a file. The search ends where the file cannot be
+/// read. Blocks.
+pub(super) fn find(path: &Path, is_wanted: impl Fn(&Header) -> bool) -> Option<u64> {
+    let file = File::open(path).ok()?;
     let mut block = Vec::new();
-    while (&file).take(BLOCK_BYTES).read_to_end(&mut block).is_ok_and(|bytes| bytes > 0) {
+    let mut block_offset = 0;
+    while (&file).take(BLOCK_BYTES).read_to_end(&mut block).ok()? > 0 {
         let mut records = Vec::new();
         let mut rest = &block[..];
         while let Some(&[_, _, _, _, low, high, record_type]) = rest.get(..HEADER_BYTES) {
-            // The numbers are RocksDB's record types for recycled logs. Such a type matters only if all earlier records
-            // of the block are intact, because RocksDB skips the rest of a block after a checksum mismatch.
-            if matches!(record_type, 5..=8 | 11 | 131) && records.iter().copied().all(is_intact) {
-                return true;
+            let header = Header { length: u16::from_le_bytes([low, high]), record_type };
+            // A header matters only if all earlier records of the block are intact, because RocksDB skips the rest of a
+            // block after a checksum mismatch.
+            if is_wanted(&header) {
+                if !records.iter().copied().all(is_intact) {
+                    break;
+                }
+                return Some(block_offset + (block.len() - rest.len()) as u64);
             }
-            let length = HEADER_BYTES + usize::from(u16::from_le_bytes([low, high]));
-            let Some((record, next)) = rest.split_at_checked(length) else { break };
+            let Some((record, next)) = rest.split_at_checked(HEADER_BYTES + usize::from(header.length)) else { break };
             records.push(record);
             rest = next;
         }
+        block_offset += BLOCK_BYTES;
         block.clear();
     }
-    false
+    None
 }
 
 /// Whether a record, given with its header, has a valid checksum. That is a CRC-32C of the type and the content, masked
