@@ -7,7 +7,7 @@
 
 use std::{
     fs::{self, File},
-    io::Read,
+    io::{self, Read},
     path::Path,
 };
 
@@ -38,20 +38,19 @@ pub(crate) fn check(directory: &Path) -> Result<(), Fault> {
         let name = entry.file_name();
         let name = name.to_string_lossy();
         let has_records = name.starts_with("MANIFEST-") || name.ends_with(".log");
-        if has_records && find(&entry.path(), is_recycled).is_some() {
+        if has_records && find(&entry.path(), is_recycled).is_ok_and(|found| found.is_some()) {
             return Err(Fault::corrupt(format_args!("{} has a record of an invalid type", entry.path().display())));
         }
     }
     Ok(())
 }
 
-/// The offset of the first wanted header that RocksDB could reach in a file. The search ends where the file cannot be
-/// read. Blocks.
-pub(super) fn find(path: &Path, is_wanted: impl Fn(&Header) -> bool) -> Option<u64> {
-    let file = File::open(path).ok()?;
+/// The offset of the first wanted header that RocksDB could reach in a file. Blocks.
+pub(super) fn find(path: &Path, is_wanted: impl Fn(&Header) -> bool) -> io::Result<Option<u64>> {
+    let file = File::open(path)?;
     let mut block = Vec::new();
     let mut block_offset = 0;
-    while (&file).take(BLOCK_BYTES).read_to_end(&mut block).ok()? > 0 {
+    while (&file).take(BLOCK_BYTES).read_to_end(&mut block)? > 0 {
         let mut records = Vec::new();
         let mut rest = &block[..];
         while let Some(&[_, _, _, _, low, high, record_type]) = rest.get(..HEADER_BYTES) {
@@ -62,7 +61,7 @@ pub(super) fn find(path: &Path, is_wanted: impl Fn(&Header) -> bool) -> Option<u
                 if !records.iter().copied().all(is_intact) {
                     break;
                 }
-                return Some(block_offset + (block.len() - rest.len()) as u64);
+                return Ok(Some(block_offset + (block.len() - rest.len()) as u64));
             }
             let Some((record, next)) = rest.split_at_checked(HEADER_BYTES + usize::from(header.length)) else { break };
             records.push(record);
@@ -71,7 +70,7 @@ pub(super) fn find(path: &Path, is_wanted: impl Fn(&Header) -> bool) -> Option<u
         block_offset += BLOCK_BYTES;
         block.clear();
     }
-    None
+    Ok(None)
 }
 
 /// Whether a record, given with its header, has a valid checksum. That is a CRC-32C of the type and the content, masked

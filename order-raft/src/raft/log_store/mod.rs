@@ -152,16 +152,14 @@ impl LogStore {
         on_fatal: impl Fn(Fault) + Send + Sync + 'static,
         sync: impl Fn(&Database) -> Result<(), Fault> + Send + 'static,
     ) -> anyhow::Result<Self> {
-        let has_mark = SyncMark::read(path)?.is_some();
-        padding::seal(path).map_err(|error| {
-            Fault::from(error).during(format_args!("cannot open the Raft log in {}", path.display()))
-        })?;
-        // Check the log read-only first: opening a corrupt log for writing would delete everything after the corruption.
-        match Database::open_read_only(path) {
-            Ok(db) => drop(check_complete(&db)?),
-            Err(error) if has_mark => return Err(error),
-            // The log is new, or the first start crashed while it created the database.
-            Err(_) => {}
+        // Check the log first: opening a corrupt log for writing would delete everything after the corruption.
+        let failed = |error| Fault::from(error).during(format_args!("cannot open the Raft log in {}", path.display()));
+        if SyncMark::read(path)?.is_some() {
+            padding::seal(path).map_err(failed)?;
+            check_complete(&Database::open_read_only(path)?)?;
+        } else if padding::has_records(path).map_err(failed)? {
+            // The mark is durable before the first record is written.
+            return Err(corrupt(path, &missing_mark()).into());
         }
         let db = Arc::new(Database::open(path)?);
         let mark = check_complete(&db)?;
@@ -531,12 +529,16 @@ fn check_complete(db: &Database) -> io::Result<SyncMark> {
         Some(mark) => mark.missing_from(&found),
         // A log that never had a mark is accepted as is. If the mark was deleted, nothing shows that the log is
         // complete.
-        None => db.meta_record(HAS_SYNC_MARK)?.map(|()| format!("its '{SYNC_MARK_FILE}' file is missing")),
+        None => db.meta_record(HAS_SYNC_MARK)?.map(|()| missing_mark()),
     };
     match missing {
         Some(what) => Err(corrupt(db.path(), &what)),
         None => Ok(found),
     }
+}
+
+fn missing_mark() -> String {
+    format!("its '{SYNC_MARK_FILE}' file is missing")
 }
 
 impl Debug for LogStore {

@@ -37,16 +37,25 @@ pub(super) const AHEAD_BYTES: usize = 256 * 1024;
 /// This many bytes in a row identify padding. No record has so many, because its text is UTF-8 and its numbers are short.
 const PROBE_BYTES: usize = 64;
 
-/// The write-ahead files in `directory` with their numbers, oldest first.
+/// The write-ahead files in `directory` with their numbers, oldest first. A missing directory has none.
 pub(super) fn write_ahead_files(directory: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
+    let listed = match fs::read_dir(directory) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        listed => listed?,
+    };
     let mut files = Vec::new();
-    for file in fs::read_dir(directory)? {
+    for file in listed {
         let file = file?;
         let number = file.file_name().to_str().and_then(|name| name.strip_suffix(".log")?.parse().ok());
         files.extend(number.map(|number| (number, file.path())));
     }
     files.sort();
     Ok(files)
+}
+
+/// Whether anything has been written to the write-ahead files in `directory`.
+pub(super) fn has_records(directory: &Path) -> io::Result<bool> {
+    write_ahead_files(directory)?.iter().try_fold(false, |found, (_, file)| Ok(found || file.metadata()?.len() > 0))
 }
 
 /// Appends `bytes` of padding to a write-ahead file, unless it ends with that many. RocksDB may be writing to the file.
@@ -62,15 +71,12 @@ pub(super) fn pad(path: &Path, bytes: usize) -> io::Result<()> {
 }
 
 /// Makes RocksDB stop at the first write that a power failure has lost. Call this before opening the database in
-/// `directory`. It changes no record, so a repair or a recovery finds all that it would have found before.
+/// `directory`. It changes no record. A later recovery stops at the same place, as it does at any other corruption.
 pub(super) fn seal(directory: &Path) -> io::Result<()> {
-    let files = match write_ahead_files(directory) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        files => files?,
-    };
+    let files = write_ahead_files(directory)?;
     for (_, path) in &files {
         // At a header of zeros, RocksDB would silently skip to its next block.
-        if let Some(offset) = records::find(path, |header| header.record_type == 0 && header.length == 0) {
+        if let Some(offset) = records::find(path, |header| header.record_type == 0 && header.length == 0)? {
             File::options().write(true).open(path)?.write_all_at(&[PADDING; 2], offset + records::LENGTH_OFFSET)?;
         }
         // A file that has lost its last records looks complete. RocksDB compares the sequence numbers of two files only

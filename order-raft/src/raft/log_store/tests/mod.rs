@@ -376,11 +376,17 @@ fn only_a_log_that_never_had_a_sync_mark_opens_without_one() {
     drop(database::Database::open(&path(&directory)).unwrap());
     drop(open(&directory));
     std::fs::remove_file(directory.path().join(SYNC_MARK_FILE)).unwrap();
+    let refusal = || Fault::within(&LogStore::open(&path(&directory), |_| {}).unwrap_err());
+    let expected = Some(corrupt(&path(&directory), "its 'synced' file is missing").into());
+    // With its first record corrupt as well, the log would look new.
     let file = write_ahead_log(&directory);
-    padding::pad(&file, padding::AHEAD_BYTES).unwrap();
-    let fault = Fault::within(&LogStore::open(&path(&directory), |_| {}).unwrap_err());
-    assert_eq!(fault, Some(corrupt(&path(&directory), "its 'synced' file is missing").into()));
-    assert!(file.exists(), "the log was opened for writing");
+    let intact = records_in(&file);
+    std::fs::write(&file, &intact[1..]).unwrap();
+    assert_eq!((refusal(), records_in(&file)), (expected.clone(), intact[1..].to_vec()));
+    // This moves the records to table files.
+    std::fs::write(&file, intact).unwrap();
+    drop(database::Database::open(&path(&directory)).unwrap());
+    assert_eq!(refusal(), expected);
 }
 
 impl LogStore {

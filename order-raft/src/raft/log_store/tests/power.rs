@@ -9,7 +9,7 @@ use std::{fs, path::PathBuf};
 use super::*;
 use crate::{
     node::tests::wait_until,
-    raft::log_store::padding::{AHEAD_BYTES, PADDING, pad, write_ahead_files},
+    raft::log_store::padding::{AHEAD_BYTES, PADDING, pad, seal, write_ahead_files},
 };
 
 /// The unit that reaches the disk or does not. It is larger than a real block, so that all subsets can be tried.
@@ -179,8 +179,14 @@ async fn check_every_subset(lost: Lost) {
             let (directory, expected) = history.cut_power(arrived, lost);
             let mut log = open(&directory);
             assert_eq!(Content::of(&log.db), *expected, "units {arrived:06b}, shifted by {shift}");
-            // Nothing that was left behind comes back once the log has continued. A sample is enough for that.
-            if arrived.is_multiple_of(5) {
+            if arrived.is_multiple_of(7) {
+                // The power fails again during that start, when RocksDB has just created its next file.
+                let (interrupted, _) = history.cut_power(arrived, lost);
+                seal(&path(&interrupted)).unwrap();
+                let next = write_ahead_log(&directory);
+                fs::copy(&next, path(&interrupted).join(next.file_name().unwrap())).unwrap();
+                assert_eq!(Content::of(&open(&interrupted).db), *expected, "units {arrived:06b}, shifted by {shift}");
+                // Nothing that was left behind comes back once the log has continued.
                 append_until(&mut log, 4, UNIT_BYTES).await;
                 let continued = Content::of(&log.db);
                 drop(log);
