@@ -23,7 +23,9 @@ use crate::{
 /// A running cluster. Dropping it kills the processes and removes their data.
 #[derive(Debug)]
 pub struct Bazaar {
+    // Fields are dropped in this order: the processes must exit before their disks are removed.
     cluster: Cluster,
+    _disks: Vec<zones::Disk>,
     _near: Option<NearPort>,
 }
 
@@ -37,6 +39,8 @@ pub struct ClusterStatus {
 impl Bazaar {
     /// Starts a new cluster for a measurement with this timing, and waits until it accepts trades.
     pub async fn start(timing: Timing) -> Result<Self> {
+        // Declared first, so that an error drops the disks last.
+        let _disks;
         let mut cluster = Cluster::prepare("")?;
         // A quick run must pass on a busy machine too, where the default timeouts can cause an election.
         if timing != Timing::QUICK {
@@ -48,14 +52,16 @@ impl Bazaar {
         });
         let file = cluster.directory().join("stocks.toml");
         fs::write(&file, fs::read_to_string(&file)? + &sale.concat())?;
+        let servers = REPLICAS.map(Name::Replica).into_iter().chain([Name::Catalog]);
+        _disks = zones::disks_for(servers.map(|name| cluster.data(name))).await?;
         let wrapper = child::wrapper(None);
         let wrapper: Vec<&str> = wrapper.iter().map(String::as_str).collect();
         for name in cluster.names() {
             cluster.launch_wrapped(&wrapper, name, true)?;
         }
-        zones::expect_slow_syncs("the replicas", cluster.wait_all_ready()).await?;
+        cluster.wait_all_ready().await?;
         let port = cluster.url().parse::<reqwest::Url>()?.port().context("the frontend has no port")?;
-        Ok(Self { cluster, _near: zones::near_clients(port)? })
+        Ok(Self { cluster, _disks, _near: zones::near_clients(port)? })
     }
 
     /// The processes by their role.

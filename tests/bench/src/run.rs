@@ -41,9 +41,11 @@ pub async fn run(args: Args) -> Result<()> {
     }
     let mut delays = None;
     for row in &rows {
-        if row.condition == Condition::Zones
-            && let Err(error) = delays.get_or_insert_with(zones::enter)
-        {
+        if row.condition == Condition::Zones && delays.is_none() {
+            delays = Some(zones::enter().await);
+        }
+        // All rows after the first one with delays have them too.
+        if let Some(Err(error)) = &delays {
             // Nobody should need root for the rest of the README's table. But a row that was asked for must not vanish.
             let list = if args.only.is_empty() { &mut document.notes } else { &mut document.failures };
             list.push(format!("skipped '{}': {error:#}", row.label));

@@ -15,7 +15,7 @@ pub fn wrapper(user: Option<&str>) -> Vec<String> {
     let own = std::process::id().to_string();
     let switch = user.map_or(vec![], |user| vec!["--reuid", user, "--regid", user, "--clear-groups"]);
     let words = ["setpriv"].into_iter().chain(switch).chain(["--pdeathsig", "KILL", "sh", "-c", EXEC_SCRIPT, &own]);
-    words.map(str::to_owned).chain(super::zones::variables().iter().cloned()).collect()
+    words.map(str::to_owned).collect()
 }
 
 /// Starts a command in the background and writes its output to `log`.

@@ -53,6 +53,7 @@ pub struct Postgres {
     /// Only for lookups and trades.
     http: Option<Process>,
     servers: Vec<Process>,
+    disks: Vec<zones::Disk>,
     _near: Option<NearPort>,
     ports: Ports,
     directory: TempDir,
@@ -77,7 +78,9 @@ impl Postgres {
         let servers = Vec::new();
         let ports = Ports::take()?;
         let _near = zones::near_clients(ports.get(SERVERS))?;
-        let mut cluster = Self { http: None, servers, _near, ports, directory, programs, wrapper, load };
+        let mut cluster =
+            Self { http: None, servers, disks: Vec::new(), _near, ports, directory, programs, wrapper, load };
+        cluster.disks = zones::disks_for((0..SERVERS).map(|server| cluster.data(server).into())).await?;
         cluster.start_all().await?;
         if matches!(load, Load::Market { .. }) {
             cluster.start_http().await?;
@@ -117,7 +120,7 @@ impl Postgres {
             "SELECT count(*) = 2 FROM pg_stat_replication WHERE sync_state = 'quorum'",
         )
         .await?;
-        zones::expect_slow_syncs("PostgreSQL", self.sql(script::schema(self.load))).await.map(drop)
+        self.sql(script::schema(self.load)).await.map(drop)
     }
 
     async fn start_server(&mut self, server: u16) -> Result<()> {
