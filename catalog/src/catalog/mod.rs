@@ -248,7 +248,7 @@ impl Catalog {
         let catalog = Arc::clone(self);
         self.detached(async move {
             let store = catalog.store.lock().await;
-            let store = store.as_ref().ok_or_else(stopping)?;
+            let store = Arc::clone(store.as_ref().ok_or_else(stopping)?);
             let warning = format!(
                 "its copy at log index {} did not match the order log, and was replaced; if the replicas were rolled \
                  back to old disks, the later orders are lost; follow \"Disk snapshots\" in the backup guide",
@@ -256,7 +256,8 @@ impl Catalog {
             );
             warnings::set(Topic::Cluster, "copy", Some(warning));
             let change = catalog.update(|mirror, _, now| mirror.discard(now));
-            store.write(&cluster, &change).map_err(|error| catalog.fail(error.into()))?;
+            let written = offload(move || store.write(&cluster, &change).map(|()| change)).await;
+            let change = written.map_err(|error| catalog.fail(error.into()))?;
             let waited = catalog.expose(change).await;
             Ok((catalog.reply(), waited))
         })

@@ -111,7 +111,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
-        self.vote()
+        Ok(self.vote())
     }
 }
 

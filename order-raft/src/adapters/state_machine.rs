@@ -18,7 +18,7 @@ use openraft::{
     EntryPayload, RaftSnapshotBuilder,
     storage::{EntryResponder, RaftStateMachine, Snapshot},
 };
-use tracing::Span;
+use tracing::{Instrument, Span};
 
 use crate::{
     metrics::APPLY_SECONDS,
@@ -81,9 +81,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             }
             for (entry, responder) in chunk {
                 let started = Instant::now();
-                // `apply` returns one result for each entry, so here exactly one.
                 let response =
-                    span_of(&entry).in_scope(|| self.state.apply(&[&entry])).map_err(io::Error::other)?.remove(0);
+                    self.state.apply_next(&entry).instrument(span_of(&entry)).await.map_err(io::Error::other)?;
                 tracing::debug!(
                     index = entry.log_id.index,
                     total_orders = self.state.totals().orders,

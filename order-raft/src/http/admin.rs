@@ -232,8 +232,7 @@ async fn digest(
 ) -> Result<JsonResponse<Data<DigestView>>, ApiFailure> {
     let totals = replica.state.totals();
     let number = query.number.unwrap_or(totals.orders);
-    let db = replica.state.flush_db().map_err(store_failed)?;
-    let found = offload(move || db.digest_at(number)).await.map_err(store_failed)?;
+    let found = offload(move || replica.state.flush_db()?.digest_at(number)).await.map_err(store_failed)?;
     let digest = found.ok_or_else(|| {
         let text = format!("order {number} not found; this replica has {} orders", totals.orders);
         ApiFailure::new(ErrorKind::OrderNotFound, text)

@@ -150,9 +150,11 @@ fn prepare(source: &Source) -> Result<Outgoing, ApiFailure> {
     })?;
     // Verify the checkpoint first. The archive's checksums are computed from the files as they are, so a corrupt file
     // would go unnoticed until a restore fails.
-    if let Err(corruption) = StateDb::verify(&checkpoint.dir.path) {
-        source.state.note_old_corruption(corruption.clone());
-        return Err(failed(&corruption.into()));
+    if let Err(fault) = StateDb::verify(&checkpoint.dir.path) {
+        if fault.is_untrusted() {
+            source.state.note_old_corruption(fault.clone());
+        }
+        return Err(failed(&fault.into()));
     }
     let manifest = describe(&checkpoint.dir, &source.cluster_id, source.replica).map_err(|error| failed(&error))?;
     tracing::info!(index = manifest.index, orders = manifest.orders, "sending a backup");

@@ -104,9 +104,9 @@ impl DivergenceCheck {
         let differs = if own == other {
             Some(false)
         } else {
-            let db = self.state.flush_db()?;
+            let state = Arc::clone(&self.state);
             let other = other.clone();
-            offload(move || comparison::contradicts(&own, &db, &other)).await?
+            offload(move || comparison::contradicts(&own, &*state.flush_db()?, &other)).await?
         };
         let mut peers = self.comparisons.lock();
         let peer = peers.entry(id).or_default();

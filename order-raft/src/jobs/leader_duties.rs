@@ -69,6 +69,7 @@ impl LeaderDuties {
         let mut placement = Placement::default();
         let mut leaderless_ticks = 0;
         let mut had_quorum = true;
+        let mut resigned_term = None;
         for tick in 1_u64.. {
             // A tick may have become due while this loop waited for a transfer. That time is not timer lag.
             let idle_since = tokio::time::Instant::now();
@@ -95,6 +96,7 @@ impl LeaderDuties {
             if report.state.is_leader() {
                 self.update_followers(&report);
                 leaderless_ticks = 0;
+                self.resign_if_disk_hangs(&report, &mut resigned_term).await;
                 // Without a quorum these steps would only wait. A new leader must also commit an entry of its own term
                 // before it changes the membership.
                 if self.node.admit().is_ok() {
@@ -118,14 +120,25 @@ impl LeaderDuties {
         }
     }
 
+    /// Hands leadership to a healthy voter if the state's disk has hung for as long as a leader may be silent. Such a
+    /// leader still sends heartbeats and commits entries, but may never apply them. A new one does not even get as far as
+    /// to admit requests, so this skips the checks of a planned transfer. An election follows, so once per term is enough.
+    async fn resign_if_disk_hangs(&self, report: &RaftMetrics, resigned_term: &mut Option<u64>) {
+        if self.condition.hangs_for(self.view.peers.leader_silence_max)
+            && let Some(to) = self.successor(report)
+            && resigned_term.replace(report.current_term) != Some(report.current_term)
+        {
+            self.transfers.resign_for(to, "its disk is not responding").await;
+        }
+    }
+
     /// If this leader has corrupt data or a full disk, transfers leadership to a healthy voter. A corrupt leader cannot
     /// serve some reads or send a snapshot, and a full one would soon stop all writes.
     async fn transfer_to_intact(&self, report: &RaftMetrics) {
         if !self.condition.is_corrupt() && !self.condition.is_full() {
             return;
         }
-        let others = report.membership_config.voter_ids().filter(|id| *id != report.id);
-        if let Some(to) = others.filter(|id| self.can_lead(report, *id)).max() {
+        if let Some(to) = self.successor(report) {
             // A failure is recorded as an event, and a later tick retries.
             let _ = self
                 .transfers
@@ -219,11 +232,12 @@ impl LeaderDuties {
     /// The voter that should lead if the configuration prefers the highest id: the highest-numbered eligible voter.
     /// `None` if no such voter has a higher number than this replica.
     fn preferred(&self, report: &RaftMetrics) -> Option<RaftId> {
-        report
-            .membership_config
-            .voter_ids()
-            .filter(|id| id.replica > self.view.id() && self.can_lead(report, *id))
-            .max()
+        self.successor(report).filter(|id| id.replica > self.view.id())
+    }
+
+    /// The voter with the highest id among those that the leader may choose as its successor.
+    fn successor(&self, report: &RaftMetrics) -> Option<RaftId> {
+        report.membership_config.voter_ids().filter(|id| self.can_lead(report, *id)).max()
     }
 
     /// Whether the leader may choose the voter `id` as its successor. The voter must be another replica, be nearly

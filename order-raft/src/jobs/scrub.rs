@@ -29,7 +29,7 @@ pub(crate) async fn run(log: LogStore, state: Arc<ReplicatedState>, condition: A
 
 /// Reads the entire log and state once to verify their checksums. Corruption is recorded for a later repair, and the
 /// result is logged.
-async fn scrub(log: &LogStore, state: &ReplicatedState, condition: &Condition) {
+async fn scrub(log: &LogStore, state: &Arc<ReplicatedState>, condition: &Condition) {
     // Corruption in the log is only recorded, and the replica keeps running, because Raft does not need these old
     // entries now. `repair.rs` decides when the replica can leave for a repair.
     let log = scrub_log(log).await.inspect_err(|fault| {
@@ -62,14 +62,14 @@ async fn scrub_log(log: &LogStore) -> Result<(), Fault> {
 }
 
 /// Reads every state column family in small, throttled batches to verify the checksums. Returns the first fault.
-async fn scrub_state(state: &ReplicatedState) -> Result<(), Fault> {
+async fn scrub_state(state: &Arc<ReplicatedState>) -> Result<(), Fault> {
     for family in FAMILIES {
         // The key at which the next batch starts. The empty key is the start, and `None` means the end.
         let mut next = Some(Vec::new());
         while let Some(key) = next {
             sleep(SCRUB_PAUSE).await;
-            let db = state.flush_db()?;
-            next = offload(move || db.scrub(family, &key)).await?;
+            let state = Arc::clone(state);
+            next = offload(move || state.flush_db()?.scrub(family, &key)).await?;
         }
     }
     Ok(())

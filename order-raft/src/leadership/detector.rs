@@ -100,7 +100,7 @@ fn ranks_of_agreeing(losses: impl IntoIterator<Item = (RaftId, Option<LostLeader
 struct ElectionTimer {
     /// Whether the cluster is new, and the replica with the highest id still has its head start.
     awaits_first_election: bool,
-    /// Whether parts of a large append are arriving from the leader.
+    /// Whether new parts of a large append are arriving from the leader.
     is_receiving: bool,
     /// The time since this replica last got an append or took part in an election; `None` if it never has.
     quiet_for: Option<Duration>,
@@ -232,10 +232,9 @@ impl Detector {
         let report = metrics.borrow_watched();
         // End the wait for a new cluster's first election if it has expired or a leader is known.
         self.first_election_at.take_if(|at| Instant::now() >= *at || report.current_leader.is_some());
-        let received_at = report.current_leader.and_then(|leader| self.peers.get(leader).state().partly_received_at());
         let timer = ElectionTimer {
             awaits_first_election: self.first_election_at.is_some(),
-            is_receiving: received_at.is_some_and(|at| at.elapsed() < self.peers.leader_silence_max),
+            is_receiving: report.current_leader.is_some_and(|leader| self.peers.is_receiving(leader)),
             quiet_for: self.peers.progress_at.lock().map(|at| at.elapsed()),
             quorum_sync_time: *self.peers.quorum_sync_time.lock(),
             higher_voters: report.membership_config.voter_ids().filter(|id| *id > report.id).count() as u32,

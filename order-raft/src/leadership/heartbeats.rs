@@ -6,12 +6,12 @@
 //!
 //! There are two reasons to fall silent. The leader's links reach no quorum, which it knows before any trade is stuck.
 //! Or the links look fine but its entries do not get through, for example because a router drops large packets. A slow
-//! link is not a reason: while bytes keep arriving, a successor would only have to start the transmission over.
+//! link is not a reason: while new bytes keep arriving, a successor would only have to start the transmission over.
 //!
 //! [`Observation::of`] collects the facts, and [`Heartbeats::why_silent`] decides without any I/O.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     fmt,
     time::{Duration, Instant},
 };
@@ -29,9 +29,6 @@ use crate::{
 /// A working disk syncs about once a second. This is shorter than [`STALL_MAX`], so that a disk that has suddenly
 /// become slow is noticed before the leader is blamed.
 const UNSYNCED_MAX: Duration = Duration::from_secs(2);
-/// A partly received message counts in steps of this size. Less proves nothing: it may be a ping, or the first small
-/// packet of a message whose large packets are dropped.
-const PROGRESS_STEP_BYTES: usize = 4 * 1024;
 
 /// Why a leader sends no heartbeats.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -69,7 +66,7 @@ pub(crate) struct Observation<'a> {
 struct Voter {
     /// The last index that the voter is known to have stored.
     matched: Option<u64>,
-    partly_received_bytes: usize,
+    is_receiving: bool,
     unsynced_for: Duration,
     is_full: bool,
     is_restoring: bool,
@@ -93,7 +90,7 @@ impl<'a> Observation<'a> {
             let is_restoring = peer.state().is_restoring();
             Some(Voter {
                 matched: report.replication.as_ref().and_then(|all| *all.get(&id)?).map(|entry| entry.index),
-                partly_received_bytes: status.partly_received_bytes,
+                is_receiving: status.is_receiving,
                 unsynced_for: status.unsynced_for,
                 is_full: status.is_full(),
                 is_restoring,
@@ -142,9 +139,9 @@ impl<'a> Observation<'a> {
     fn progress(&self) -> Progress {
         // A snapshot can take much longer than an election, so its bytes are no reason to wait.
         let lagging = self.reached.iter().filter(|(_, voter)| voter.matched <= self.committed && !voter.is_restoring);
-        let position = |voter: &Voter| (voter.matched, voter.partly_received_bytes / PROGRESS_STEP_BYTES);
-        let lagging = lagging.map(|(id, voter)| (*id, position(voter))).collect();
-        Progress { term: self.term, committed: self.committed, lagging, restarted: BTreeSet::new() }
+        let is_receiving = lagging.clone().any(|(_, voter)| voter.is_receiving);
+        let lagging = lagging.map(|(id, voter)| (*id, voter.matched)).collect();
+        Progress { term: self.term, committed: self.committed, lagging, is_receiving }
     }
 }
 
@@ -153,33 +150,26 @@ impl<'a> Observation<'a> {
 struct Progress {
     term: u64,
     committed: Option<u64>,
-    /// The voters that are missing the next entry to commit, each with its last index and the number of steps that it
-    /// has received of the next message. Such a voter may have a long way to catch up.
-    lagging: BTreeMap<RaftId, (Option<u64>, usize)>,
-    /// The voters whose count of steps has started over once since their last index changed.
-    restarted: BTreeSet<RaftId>,
+    /// The voters that are missing the next entry to commit, each with its last index. Such a voter may have a long way
+    /// to catch up.
+    lagging: BTreeMap<RaftId, Option<u64>>,
+    /// Whether one of them is getting new parts of a large append.
+    is_receiving: bool,
 }
 
 impl Progress {
-    /// Raises these high-water marks to `now`, and returns whether any rose. Bytes that are sent again and again do
-    /// not count, and neither does a link that merely closes or reopens.
+    /// Raises these high-water marks to `now`, and returns whether the leader has come closer. A link that merely closes
+    /// or reopens does not count.
     fn advance(&mut self, now: Self) -> bool {
         if (now.term, now.committed) != (self.term, self.committed) {
             *self = now;
             return true;
         }
-        let mut has_risen = false;
-        for (id, position) in now.lagging {
-            let highest = self.lagging.entry(id).or_insert(position);
-            // A voter's status lags its index, so the first count may still be that of the previous message. Hence
-            // the count may start over, but only once.
-            if position.0 > highest.0 {
-                self.restarted.remove(&id);
-            } else if position.0 == highest.0 && position.1 < highest.1 && self.restarted.insert(id) {
-                *highest = position;
-            }
-            has_risen |= position > *highest;
-            *highest = position.max(*highest);
+        let mut has_risen = now.is_receiving;
+        for (id, matched) in now.lagging {
+            let highest = self.lagging.entry(id).or_insert(matched);
+            has_risen |= matched > *highest;
+            *highest = matched.max(*highest);
         }
         has_risen
     }
@@ -290,41 +280,16 @@ mod tests {
                 |seen, second| voter(seen, 2).matched = Some(51 + second as u64),
                 Some(NoProgress),
             ),
-            ("bytes keep arriving", 3, |seen, second| voter(seen, 2).partly_received_bytes = second * 8_000, None),
-            (
-                "bytes have stopped arriving",
-                3,
-                |seen, _| voter(seen, 2).partly_received_bytes = 80_000,
-                Some(NoProgress),
-            ),
-            (
-                "only pings arrive",
-                3,
-                |seen, second| voter(seen, 2).partly_received_bytes = second % 2 * 1_448,
-                Some(NoProgress),
-            ),
+            ("new bytes keep arriving", 3, |seen, second| voter(seen, 2).is_receiving = second % 2 == 1, None),
+            ("they have stopped", 3, |seen, second| voter(seen, 2).is_receiving = second < 5, Some(NoProgress)),
             (
                 "only a snapshot arrives",
                 5,
-                |seen, second| {
+                |seen, _| {
                     voter(seen, 2).is_restoring = true;
-                    voter(seen, 2).partly_received_bytes = second * 8_000;
+                    voter(seen, 2).is_receiving = true;
                 },
                 Some(NoProgress),
-            ),
-            (
-                "the same bytes arrive again",
-                3,
-                |seen, second| voter(seen, 2).partly_received_bytes = second % 3 * 80_000,
-                Some(NoProgress),
-            ),
-            (
-                "a late status, then a second large entry",
-                3,
-                |seen, second| {
-                    voter(seen, 2).partly_received_bytes = if second == 0 { 900_000 } else { second * 8_000 }
-                },
-                None,
             ),
             ("one link of four flaps", 5, |seen, second| lose(seen, &[2][..second % 2]), Some(NoProgress)),
             ("a follower's disk hangs", 3, |seen, _| voter(seen, 2).unsynced_for = UNSYNCED_MAX, None),

@@ -93,7 +93,7 @@ impl Identity {
                 bootstrap_plan: None,
                 rejoins: false,
             },
-            Err(error) => return Err(error).with_context(|| format!("cannot read {}", file.display())),
+            Err(error) => bail!(Fault::of_read(&file, error)),
         };
         identity.save(data)?;
         Ok(identity)

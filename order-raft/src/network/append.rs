@@ -165,7 +165,7 @@ pub(super) fn commit_in_steps(appends: impl Stream<Item = Request>) -> impl Stre
 }
 
 /// The total size of the commands in the entries of `request`. Blank and membership entries count as zero.
-fn command_bytes(request: &Request) -> usize {
+pub(super) fn command_bytes(request: &Request) -> usize {
     let bytes = request.entries.iter().map(|entry| match &entry.payload {
         EntryPayload::Normal(command) => command.bytes.len(),
         EntryPayload::Blank | EntryPayload::Membership(_) => 0,

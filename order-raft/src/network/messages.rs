@@ -107,7 +107,7 @@ pub struct PeerStatus {
     /// The newest cluster version that the sender's binary can apply.
     pub binary_version: ClusterVersion,
     pub summary: Summary,
-    /// Whether the sender cannot read some of its old data, and so should not lead.
+    /// Whether the sender cannot read some of its old data, or a read hangs. It then should not lead.
     pub is_corrupt: bool,
     pub room: Room,
     /// The round trip from the sender to a quorum; `None` if the sender reaches no quorum.
@@ -116,8 +116,8 @@ pub struct PeerStatus {
     pub sync_time: Duration,
     /// The time since the sender's disk last completed a sync. Unlike `sync_time`, this shows a currently hung disk.
     pub unsynced_for: Duration,
-    /// How many bytes the sender has of a large append or snapshot chunk that the recipient is still transmitting.
-    pub partly_received_bytes: usize,
+    /// Whether the sender is getting new parts of a large append or snapshot chunk from the recipient.
+    pub is_receiving: bool,
     /// The sender's term, if it leads and has committed an entry of that term.
     pub leads_term: Option<u64>,
     /// The leader that the sender no longer hears from; `None` if the sender has not lost its leader.

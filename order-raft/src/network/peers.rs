@@ -20,7 +20,11 @@ use super::{
     call::PeerError,
     messages::{LinkKind, LostLeader, PeerStatus, ToPeer},
 };
-use crate::raft::{ports::ConfiguredPorts, problems::Problems, types::RaftId};
+use crate::raft::{
+    ports::ConfiguredPorts,
+    problems::Problems,
+    types::{LogId, RaftId},
+};
 
 /// A follower still counts as restoring for this long after it has installed a snapshot. The control link needs that
 /// time to recover from the congestion caused by the transfer.
@@ -31,6 +35,9 @@ const ROUND_TRIPS_PER_TIMEOUT: u32 = 4;
 /// A peer timeout includes this many syncs of its disk. A leadership transfer needs the most: the peer's vote, another
 /// voter's, and the first entry, each of which may wait for a sync already in progress.
 const SYNCS_PER_TIMEOUT: u32 = 6;
+/// Bytes that are sent again count as new only this far beyond the earlier attempts, which never end at quite the same
+/// place.
+const RESENT_MARGIN_BYTES: usize = 16 * 1024;
 
 /// What this replica knows about all its peers, and the measurements that it reports to them. All tasks of the replica
 /// share one instance.
@@ -167,6 +174,12 @@ impl Peers {
         }
     }
 
+    /// Whether new parts of a large message are arriving from the peer `id`. This is the one definition of progress on a
+    /// slow link: a follower waits for its leader as long as it holds, and tells the leader, which waits too.
+    pub(crate) fn is_receiving(&self, id: RaftId) -> bool {
+        self.get(id).state().partly_received_at().is_some_and(|at| at.elapsed() < self.leader_silence_max)
+    }
+
     /// Records that an election is making progress, and wakes the failure detector. The detector then holds back Raft's
     /// election timer, so that no new election interrupts this one.
     pub(crate) fn note_voting(&self) {
@@ -227,6 +240,8 @@ pub(crate) struct PeerState {
     pub(super) accepted: [Option<LinkSender<Extensible<PeerStatus>>>; 2],
     /// When the peer's last append arrived. Before its first append, this is when it opened its first link.
     pub(super) heard_at: Option<Instant>,
+    /// How much of the message on the bulk link has arrived before, over links that broke.
+    pub(super) resent: Resent,
 
     // The rest is what a leader knows about a follower, beyond what Raft knows.
     /// The newest append or heartbeat that the follower has accepted; `None` before the first one.
@@ -235,6 +250,46 @@ pub(crate) struct PeerState {
     pub(super) snapshots: usize,
     /// When the follower last installed a snapshot from this replica.
     pub(crate) installed_at: Option<Instant>,
+}
+
+/// How many bytes at the start of a message are no progress. If a link is reset again and again before a large message
+/// is through, bytes keep arriving, but they are always the same.
+#[derive(Debug, Default)]
+pub(super) struct Resent {
+    bytes: usize,
+    /// The newest entry that has arrived.
+    delivered: Option<LogId>,
+}
+
+impl Resent {
+    /// Records that a link has broken after this many bytes of a message.
+    pub(super) fn note_break(&mut self, bytes: usize) {
+        // A single break is no reason for an election, because a successor would have to start over too. So nearly all
+        // of the second attempt counts.
+        let repeated = if self.bytes == 0 { 0 } else { bytes };
+        if bytes > 0 {
+            self.bytes = self.bytes.max(repeated + RESENT_MARGIN_BYTES);
+        }
+    }
+
+    /// Records that an append of this size has arrived, which ends with the entry `last`.
+    pub(super) fn note_append(&mut self, last: LogId, bytes: usize) {
+        if Some(last) > self.delivered {
+            *self = Self { bytes: 0, delivered: Some(last) };
+        } else {
+            // It has arrived before, but the reply was lost.
+            self.note_break(bytes);
+        }
+    }
+
+    /// Records that a snapshot chunk has arrived, so that the next message is a new one.
+    pub(super) fn note_chunk(&mut self) {
+        self.bytes = 0;
+    }
+
+    fn is_exceeded_by(&self, bytes: usize) -> bool {
+        bytes >= self.bytes
+    }
 }
 
 impl PeerState {
@@ -246,14 +301,10 @@ impl PeerState {
         self.heard_at.max(self.partly_received_at())
     }
 
-    /// When a part of a large append last arrived from the peer.
-    pub(crate) fn partly_received_at(&self) -> Option<Instant> {
-        self.accepted[LinkKind::Bulk as usize].as_ref().and_then(LinkSender::partly_received_at)
-    }
-
-    /// How many bytes of an incomplete append or snapshot chunk have arrived from the peer.
-    pub(super) fn partly_received_bytes(&self) -> usize {
-        self.accepted[LinkKind::Bulk as usize].as_ref().map_or(0, LinkSender::partly_received_bytes)
+    /// When a new part of a large append or snapshot chunk last arrived from the peer.
+    fn partly_received_at(&self) -> Option<Instant> {
+        let link = self.accepted[LinkKind::Bulk as usize].as_ref()?;
+        link.partly_received_at().filter(|_| self.resent.is_exceeded_by(link.partly_received_bytes()))
     }
 
     /// Whether the follower is receiving a snapshot, or has just installed one and will need the entries after it.
@@ -323,5 +374,38 @@ impl Peer {
     pub(crate) fn timeout(&self, work: Duration) -> Duration {
         let sync_time = self.read_status(|status| status.sync_time).unwrap_or_default();
         work + self.round_trip().unwrap_or_default() * ROUND_TRIPS_PER_TIMEOUT + sync_time * SYNCS_PER_TIMEOUT
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bytes_are_progress_unless_they_keep_being_sent_again() {
+        for (situation, breaks, bytes, is_progress) in [
+            ("the first attempt", &[][..], 1, true),
+            ("idle links were closed", &[0, 0], 1, true),
+            ("the second attempt", &[400_000], 100_000, true),
+            ("only the first packet arrives, again", &[1_448], 1_448, false),
+            ("the third attempt", &[400_000, 400_000], 100_000, false),
+            ("it ends a little later than the others", &[400_000, 400_000], 405_000, false),
+            ("it gets further", &[400_000, 400_000], 500_000, true),
+            ("a short attempt in between", &[400_000, 400_000, 0, 9], 300_000, false),
+        ] {
+            let mut resent = Resent::default();
+            breaks.iter().for_each(|bytes| resent.note_break(*bytes));
+            assert_eq!(resent.is_exceeded_by(bytes), is_progress, "{situation}");
+        }
+    }
+
+    #[test]
+    fn only_a_new_entry_makes_the_next_message_a_new_one() {
+        let entry = |index| crate::raft::log_store::test_entries::log_id(1, index);
+        let mut resent = Resent::default();
+        (0..3).for_each(|_| resent.note_append(entry(7), 400_000));
+        assert!(!resent.is_exceeded_by(300_000));
+        resent.note_append(entry(8), 100);
+        assert!(resent.is_exceeded_by(1));
     }
 }

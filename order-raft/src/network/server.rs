@@ -36,6 +36,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::{
     Peers,
+    append::command_bytes,
     messages::{Appended, LinkKind, PeerHello, PeerReply, PeerStatus, ToPeer},
     raft_peer::RaftPeer,
     snapshot_receive::{IncomingRoot, IncomingSnapshot},
@@ -152,7 +153,10 @@ async fn accept<P: RaftPeer>(State(server): State<Arc<Server<P>>>, request: Requ
         let peer = server.peers.get(from);
         let mut state = peer.state();
         state.heard_at.get_or_insert_with(Instant::now);
-        state.accepted[kind as usize] = Some(link.sender());
+        let broken = state.accepted[kind as usize].replace(link.sender());
+        if let Some(broken) = broken.filter(|_| kind == LinkKind::Bulk) {
+            state.resent.note_break(broken.partly_received_bytes());
+        }
     }
     let serving = Arc::clone(&server).serve(link, from, kind);
     server.links.spawn(server.shutdown.clone().run_until_cancelled_owned(serving));
@@ -205,21 +209,24 @@ impl<P: RaftPeer> Server<P> {
         }
         // Wake the failure detector, because the closed link may mean that the leader has exited.
         self.peers.changed.notify_waiters();
+        if let Some(incomplete) = snapshot {
+            // Deleting its files can take seconds.
+            let _ = tokio::task::spawn_blocking(move || drop(incomplete)).await;
+        }
     }
 
     /// Collects the current status of this replica, which it sends to the peer `to`.
     fn status(&self, to: RaftId) -> Extensible<PeerStatus> {
-        let partly_received_bytes = self.peers.get(to).state().partly_received_bytes();
         Extensible(PeerStatus {
             time: Timestamp::of(SystemTime::now()),
             binary_version: version::NEWEST,
             summary: self.condition.state.summary(),
-            is_corrupt: self.condition.corruption().is_some(),
+            is_corrupt: self.condition.is_corrupt() || self.condition.hangs_for(self.peers.leader_silence_max),
             room: *self.condition.room.lock(),
             quorum_round_trip: *self.peers.quorum_round_trip.lock(),
             sync_time: *self.peers.sync_time.lock(),
             unsynced_for: *self.peers.unsynced_for.lock(),
-            partly_received_bytes,
+            is_receiving: self.peers.is_receiving(to),
             leads_term: *self.peers.leads_term.lock(),
             lost_leader: *self.peers.lost_leader.borrow(),
         })
@@ -278,6 +285,9 @@ impl<P: RaftPeer> Server<P> {
         let term = request.vote.leader_id.term;
         // Record the message before Raft stores it, or a slow disk here would look like a silent leader.
         self.note_leader_alive(from, request.leader_commit);
+        if let Some(last) = request.entries.last() {
+            self.peers.get(from).state().resent.note_append(last.log_id, command_bytes(&request));
+        }
         promises.lock().give(term, lease, clock.now());
         if !has_room_for(&request.entries, *self.condition.room.lock()) {
             return Err(anyhow!("its disk is full"));
@@ -335,6 +345,7 @@ impl<P: RaftPeer> Server<P> {
                 (caller, self.run_blocking(move || IncomingSnapshot::begin(&root, *offer)).await)
             }
             (ToPeer::SnapshotChunk(chunk, caller), Some(mut snapshot)) => {
+                self.peers.get(from).state().resent.note_chunk();
                 (caller, self.run_blocking(move || snapshot.write_chunk(&chunk).map(|()| snapshot)).await)
             }
             (ToPeer::SnapshotEnd(caller), Some(snapshot)) => {

@@ -65,17 +65,12 @@ use crate::{
         clock::ClusterClock,
         task::{Submission, overloaded},
     },
-    raft::{
-        fault::{Fault, FaultKind},
-        status::ReplicaStatus,
-    },
+    raft::status::ReplicaStatus,
     state_machine::ReplicatedState,
 };
 
 /// How long a read may wait for quorum confirmation and release.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
-/// A request that may read more items than this runs on a blocking thread, so that it cannot stall Raft.
-const INLINE_READS_MAX: usize = 64;
 
 /// Admits, submits and reads.
 pub struct Node {
@@ -222,34 +217,14 @@ impl Node {
         reads: &[Query],
         leadership_lost: &impl Fn() -> ApiError,
     ) -> Result<Vec<QueryResult>, ApiError> {
-        let items = reads.iter().map(Query::items_max).fold(0, usize::saturating_add);
-        let is_slow = items > INLINE_READS_MAX
-            || reads.iter().any(|read| matches!(read, Query::Find(_) | Query::Positions(_) | Query::Holds(_)));
-        let state = Arc::clone(&self.state);
-        let reads = reads.to_vec();
-        let read = move || -> Result<_, Fault> {
-            // The highest log index whose effect any of the results shows.
-            let mut shown = 0;
-            let mut responses = Vec::with_capacity(reads.len());
-            for read in &reads {
-                let (response, index) = state.read(read)?;
-                shown = shown.max(index);
-                responses.push(response);
-            }
-            Ok((responses, shown))
-        };
-        // Small reads are fast. A large read, or a wait for the index, could block the runtime thread and with it Raft.
-        let result = if is_slow {
-            tokio::task::spawn_blocking(read).await.unwrap_or_else(|error| Err(Fault::new(FaultKind::Io, error)))
-        } else {
-            read()
-        };
-        let (responses, shown) = result.map_err(|fault| {
+        let results = self.state.read_all(reads.to_vec()).await.map_err(|fault| {
             tracing::error!(%fault, "cannot read orders");
             ApiError::new(ErrorKind::Internal, "the order store failed; see the replica's log")
         })?;
+        // The highest log index whose effect any of the results shows.
+        let shown = results.iter().map(|(_, index)| *index).max().unwrap_or(0);
         self.gate.pass(shown).await.map_err(|LeadershipLost| leadership_lost())?;
-        Ok(responses)
+        Ok(results.into_iter().map(|(response, _)| response).collect())
     }
 
     /// Waits until this replica has applied the log entries up to `index`. There is no timeout.

@@ -4,7 +4,13 @@
 //! openraft keeps only the text of an error, so the kind would be lost there. Each store therefore records its fault
 //! itself before it returns the error to Raft.
 
-use std::{fmt, io};
+use std::{
+    fmt,
+    fs::{self, File},
+    io::{self, Read as _},
+    os::unix::fs::FileExt as _,
+    path::Path,
+};
 
 use bazaar_shop::{apply::StoreError, codec::DecodeError};
 use rocksdb::ErrorKind;
@@ -12,7 +18,7 @@ use rocksdb::ErrorKind;
 /// The kind of a storage error. It decides whether the replica repairs itself, waits for an operator, or exits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FaultKind {
-    /// Files are corrupt, missing or stale. The replica needs a new copy of the data.
+    /// Files are corrupt, missing or stale, or have a block that cannot be read. The replica needs a new copy of the data.
     Corrupt,
     /// The files are intact, but contradict those of the majority. An operator must decide.
     Diverged,
@@ -22,6 +28,8 @@ pub enum FaultKind {
     NoSpace,
     /// Any other system error. It says nothing about the data.
     Io,
+    /// Nothing has failed, but the call would have had to wait for the disk. The caller repeats it on another thread.
+    WouldBlock,
 }
 
 /// A storage error: the reason why a replica cannot use its log or its state.
@@ -40,6 +48,12 @@ impl Fault {
     /// A fault for files that are corrupt or missing.
     pub fn corrupt(message: impl fmt::Display) -> Self {
         Self::new(FaultKind::Corrupt, message)
+    }
+
+    /// The fault for a failed read of `file`. It is corruption if that file has a bad block. Blocks.
+    pub(crate) fn of_read(file: &Path, error: io::Error) -> Self {
+        let fault = if has_bad_block(file) { Self::corrupt(error) } else { Self::from(error) };
+        fault.during(format_args!("cannot read {}", file.display()))
     }
 
     /// Adds context to the message, which becomes "`action`: old message". The kind stays the same.
@@ -69,6 +83,11 @@ impl Fault {
         matches!(self.kind, FaultKind::Corrupt | FaultKind::Diverged)
     }
 
+    /// Whether the call must be repeated on a thread that may wait.
+    pub(crate) fn would_block(&self) -> bool {
+        self.kind == FaultKind::WouldBlock
+    }
+
     /// Whether this is only a consequence of an earlier error. After a write fails, RocksDB rejects later calls with a
     /// message that omits the cause. The result is used only to report the more helpful of the two errors.
     pub(crate) fn is_secondary(&self) -> bool {
@@ -83,7 +102,7 @@ impl fmt::Display for Fault {
         match self.kind {
             FaultKind::NoSpace => f.write_str("; free up disk space and restart the replica"),
             FaultKind::Io => f.write_str("; check the disk and restart the replica"),
-            FaultKind::Corrupt | FaultKind::Diverged | FaultKind::Incompatible => Ok(()),
+            FaultKind::Corrupt | FaultKind::Diverged | FaultKind::Incompatible | FaultKind::WouldBlock => Ok(()),
         }
     }
 }
@@ -131,6 +150,7 @@ impl From<rocksdb::Error> for Fault {
 impl From<&rocksdb::Error> for Fault {
     /// Classifies a RocksDB error. The C API returns errors only as text, which starts with a code and ends with the
     /// system's error. Only these two ends are examined, because the middle contains paths, which could say anything.
+    /// After a failed read, this blocks while it examines the file.
     fn from(error: &rocksdb::Error) -> Self {
         let text: &str = error.as_ref();
         let is_full =
@@ -141,14 +161,55 @@ impl From<&rocksdb::Error> for Fault {
                 FaultKind::Corrupt
             }
             ErrorKind::IOError if text.starts_with("IO error: No such file or directory:") => FaultKind::Corrupt,
+            ErrorKind::IOError if file_of_failed_read(text).is_some_and(has_bad_block) => FaultKind::Corrupt,
+            ErrorKind::Incomplete => FaultKind::WouldBlock,
             _ => FaultKind::Io,
         };
         Self::new(kind, error)
     }
 }
 
+/// The file in a RocksDB error of the form "IO error: While pread offset 0 len 9: FILE: REASON"; `None` unless a read
+/// has failed.
+fn file_of_failed_read(text: &str) -> Option<&Path> {
+    let (call, rest) = text.strip_prefix("IO error: While ")?.split_once(": ")?;
+    let (file, _reason) = rest.rsplit_once(": ")?;
+    (call.starts_with("pread ") || call == "reading file sequentially").then_some(Path::new(file))
+}
+
+/// Whether a block of `file` cannot be read, although its disk works. That is how a bad sector shows, and how Btrfs and
+/// ZFS report a wrong checksum. Blocks.
+///
+/// A volume that has vanished fails with the same error. That must not count as corruption: it can happen to all
+/// replicas at once, which would then wait for each other's repair forever. So the same block must fail several times,
+/// while the disk works before and after each attempt. Even a volume that keeps coming and going hardly ever does that.
+fn has_bad_block(path: &Path) -> bool {
+    const ATTEMPTS: usize = 8;
+    let disk_works = || path.parent().is_some_and(|directory| probe_disk(directory).is_ok());
+    let is_unreadable = |error: io::Error| error.raw_os_error() == Some(rustix::io::Errno::IO.raw_os_error());
+    let Ok(mut file) = File::open(path) else { return false };
+    // A failed read leaves the position at the first byte that cannot be read, where each attempt then starts.
+    disk_works()
+        && io::copy(&mut file, &mut io::sink()).is_err_and(is_unreadable)
+        && (0..ATTEMPTS).all(|_| disk_works() && file.read(&mut [0]).is_err_and(is_unreadable))
+        && disk_works()
+}
+
+/// Writes a block to an unlinked file in `directory`, and reads it back from the disk.
+fn probe_disk(directory: &Path) -> io::Result<()> {
+    let path = directory.join(format!("probe-{}", uuid::Uuid::new_v4()));
+    let file = File::create_new(&path)?;
+    fs::remove_file(path)?;
+    let mut block = [1; 4_096];
+    file.write_all_at(&block, 0)?;
+    file.sync_data()?;
+    #[cfg(target_os = "linux")]
+    rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed)?;
+    file.read_exact_at(&mut block, 0)
+}
+
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use anyhow::Context;
     use rocksdb::DB;
 
@@ -172,6 +233,49 @@ mod tests {
         std::fs::write(&file, "").unwrap();
         let fault = Fault::from(&DB::open_default(file.join("inside")).unwrap_err());
         assert_eq!(fault.kind, FaultKind::Io, "{fault}");
+    }
+
+    /// Replaces a file with one whose first block cannot be read: no process has memory at address 0.
+    #[cfg(target_os = "linux")]
+    pub(crate) fn make_unreadable(file: &Path) {
+        fs::remove_file(file).unwrap();
+        std::os::unix::fs::symlink("/proc/self/mem", file).unwrap();
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn a_failed_read_is_corruption_only_if_it_fails_again_while_the_disk_works() {
+        let directory = tempfile::tempdir().unwrap();
+        // The name contains the separator of RocksDB's messages.
+        let path = directory.path().join("a: b");
+        drop(DB::open_default(&path).unwrap());
+        let manifest = path.join(fs::read_to_string(path.join("CURRENT")).unwrap().trim());
+        let intact = fs::read(&manifest).unwrap();
+        make_unreadable(&manifest);
+        let error = DB::open_default(&path).unwrap_err();
+        assert!(error.as_ref().ends_with("Input/output error"), "{error}");
+        assert_eq!(Fault::from(&error).kind, FaultKind::Corrupt, "a bad block");
+
+        fs::remove_file(&manifest).unwrap();
+        fs::write(&manifest, intact).unwrap();
+        assert_eq!(Fault::from(&error).kind, FaultKind::Io, "the volume is back");
+
+        // The read fails again, but nothing else works in this directory either.
+        let gone = Path::new("/proc/self/mem");
+        assert_eq!(Fault::of_read(gone, fs::read(gone).unwrap_err()).kind, FaultKind::Io, "the volume is gone");
+    }
+
+    #[test]
+    fn only_the_errors_of_reads_name_a_file_to_examine() {
+        for (call, is_read) in [
+            ("While pread offset 4096 len 4005", true),
+            ("While reading file sequentially", true),
+            ("While appending to file", false),
+            ("While fdatasync", false),
+        ] {
+            let text = format!("IO error: {call}: data/000012.sst: Input/output error");
+            assert_eq!(file_of_failed_read(&text), is_read.then_some(Path::new("data/000012.sst")), "{call}");
+        }
     }
 
     #[test]

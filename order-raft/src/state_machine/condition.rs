@@ -62,6 +62,11 @@ impl Condition {
         self.corruption().is_some()
     }
 
+    /// Whether the disk has kept apply or a query waiting for longer than `limit`, without any progress.
+    pub(crate) fn hangs_for(&self, limit: Duration) -> bool {
+        self.state.hung_for() > limit
+    }
+
     /// Whether the data disk is low on space.
     pub(crate) fn is_full(&self) -> bool {
         *self.room.lock() != Room::Enough

@@ -22,7 +22,7 @@ use foldhash::fast::RandomState;
 use parking_lot::Mutex;
 use rocksdb::{Direction, IteratorMode};
 
-use super::store::StateDb;
+use super::{readers, store::StateDb};
 use crate::raft::fault::Fault;
 
 /// The key of the row that says how far the feed has been indexed.
@@ -63,6 +63,7 @@ type OrderPage = (Vec<Order>, Option<u64>);
 impl Index {
     /// Adds the next orders and other events to the index, in one atomic write. Returns whether more may be waiting.
     pub(super) fn step(&self, db: &StateDb) -> Result<bool, Fault> {
+        readers::may_block()?;
         let _guard = self.stepping.lock();
         let mut done = progress(db)?;
         // An iterator sees the database as it was at its creation. Create the iterator over the orders first, so that

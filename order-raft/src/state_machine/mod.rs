@@ -10,6 +10,8 @@
 //! database ([`store`]). In a running replica, only openraft applies entries to it, through its
 //! [adapter](crate::adapters::state_machine).
 //!
+//! - `prefetch.rs` loads what an entry needs before it is applied. `readers.rs` keeps all waits for the disk off the
+//!   runtime thread.
 //! - [`order_rows`] packs orders into rows.
 //! - `reads.rs` serves queries. `feed.rs` reads the *feed*, the numbered list of all orders and other events.
 //!   `index.rs` finds them by stock or by account.
@@ -19,7 +21,7 @@
 //!
 //! # Example
 //!
-//! Entry 42 buys 3 of 100 mugs. [`ReplicatedState::apply`] lowers the stock in memory to 97. The new order, the outcome
+//! Entry 42 buys 3 of 100 mugs. [`ReplicatedState::apply_next`] lowers the stock in memory to 97. The new order, the outcome
 //! of its idempotency key and the stock join the *unwritten changes*. When many have accumulated, or a reader calls
 //! [`ReplicatedState::flush_db`], they go to RocksDB in one write, together with the position "applied up to 42".
 //! RocksDB moves them to its files later. If the process crashes before that, the database opens at an earlier
@@ -33,7 +35,7 @@
 //! - The log is purged only up to a checkpoint, so state and log together always cover every entry.
 //! - A committed entry is never skipped. A replica that cannot apply one stops.
 //!
-//! Start with [`ReplicatedState::apply`], then read [`store`].
+//! Start with [`ReplicatedState::apply_next`], then read [`store`].
 
 pub(crate) mod comparison;
 pub mod condition;
@@ -43,6 +45,8 @@ mod index;
 pub mod invariants;
 mod options;
 pub mod order_rows;
+mod prefetch;
+mod readers;
 mod reads;
 pub mod recent;
 pub mod salvage;
@@ -51,25 +55,34 @@ pub mod store;
 #[cfg(test)]
 pub(crate) mod tests;
 
-use std::{fs, path::Path, sync::Arc, time::Duration};
+use std::{
+    fs,
+    path::Path,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use anyhow::Result;
 use bazaar_protocol::internal::InventorySnapshot;
 use bazaar_runtime::process::supervise::AbortOnPanic;
 use bazaar_shop::{
     Operation, Stock, StockName, Timestamp,
-    apply::{AppliedEntry, AppliedState, Applier, Changes, Store, Totals, decide_without_log, rows},
+    apply::{
+        AppliedEntry, AppliedState, Applier, Changes, Store, Totals, decide_without_log, prefetch::outcome_keys, rows,
+    },
     digest::StocksChecksum,
     order::Decision,
     version::{self, ClusterVersion},
 };
 use openraft::EntryPayload;
-use parking_lot::{Mutex, RwLock};
+use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use self::{
     index::Index,
+    prefetch::{JobOutcomes, Prefetch},
+    readers::Readers,
     recent::{RecentChanges, RecentEntry, RecentRange},
     snapshot::{Generations, TemporaryCheckpoint},
     store::{Faults, LastApplied, StateDb},
@@ -77,7 +90,7 @@ use self::{
 use crate::raft::{
     fault::{Fault, FaultKind},
     problems::Problems,
-    types::{AppliedCommand, Entry, LogId, Member, StoredMembership},
+    types::{AppliedCommand, Entry, LogCommand, LogId, Member, StoredMembership},
 };
 
 /// How often to check whether a replaced database is still in use.
@@ -88,6 +101,9 @@ const UNWRITTEN_OUTCOMES_MAX: usize = 512;
 /// Unwritten changes also go to the database once they hold this many orders, stocks and other rows. Counting outcomes
 /// is not enough, because one basket can create thousands of rows.
 const UNWRITTEN_ROWS_MAX: usize = 8_192;
+/// The maximum number of threads on which queries wait for the disk. With many more, a report would fill the disk's
+/// queue, and delay the fsyncs of the log.
+const QUERY_THREADS_MAX: usize = 8;
 
 /// A replica's state at one log entry, in the form in which replicas compare it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -109,6 +125,9 @@ pub struct ReplicatedState {
     /// Publishes the last applied entry; `None` before the first one.
     applied: watch::Sender<Option<LogId>>,
     index: Index,
+    /// Apply and queries have separate threads, so that apply never waits behind a report.
+    apply_readers: Readers,
+    query_readers: Readers,
     faults: Faults,
     pub(crate) snapshot_problem: Problems<()>,
 }
@@ -128,13 +147,13 @@ impl Inner {
         Ok(Self { state: db.load()?, position: db.position()?, unwritten: None })
     }
 
-    /// Atomically writes any unwritten changes to the database.
-    fn write_changes(&mut self, db: &StateDb) -> Result<(), Fault> {
-        if let Some(changes) = &self.unwritten {
-            db.commit(changes, &self.state, &self.position)?;
-            self.unwritten = None;
-        }
-        Ok(())
+    /// Whether the unwritten changes should go to the database now. The log makes them durable, so they may stay in
+    /// memory until there are many or a reader needs them.
+    fn has_many_unwritten(&self) -> bool {
+        self.unwritten.as_ref().is_some_and(|changes| {
+            let rows = changes.orders.len() + changes.stocks.len() + changes.rows.len();
+            changes.outcomes.len() >= UNWRITTEN_OUTCOMES_MAX || rows >= UNWRITTEN_ROWS_MAX
+        })
     }
 }
 
@@ -162,6 +181,8 @@ impl ReplicatedState {
             recent: Mutex::new(recent),
             applied: watch::Sender::new(applied),
             index: Index::default(),
+            apply_readers: Readers::new(prefetch::THREADS_MAX),
+            query_readers: Readers::new(QUERY_THREADS_MAX),
             faults,
             snapshot_problem: Problems::default(),
         }))
@@ -202,9 +223,10 @@ impl ReplicatedState {
     /// checkpoint, it also tries to create another one for the next attempt. Blocks.
     pub fn check_checkpoint(&self, path: &Path) -> Result<(), Fault> {
         let corruption = match StateDb::verify(path) {
-            Ok(()) if path.exists() => return Ok(()),
+            Ok(()) if !matches!(path.try_exists(), Ok(false)) => return Ok(()),
             Ok(()) => Fault::corrupt(format!("the checkpoint {} was deleted", path.display())),
-            Err(corruption) => corruption,
+            Err(fault) if fault.is_untrusted() => fault,
+            Err(fault) => return Err(fault),
         };
         if self.generations.is_newest(path) && self.old_corruption().is_none() {
             match self.generations.replace_checkpoint(&*self.flush_db()?) {
@@ -255,18 +277,39 @@ impl ReplicatedState {
         members.into_iter()
     }
 
-    /// Writes the changes that are still in memory and returns the database, which then has every applied entry.
+    /// Writes the changes that are still in memory and returns the database, which then has every applied entry. Blocks
+    /// while RocksDB stalls writes.
     ///
     /// # Errors
     /// If the database or an apply has ever failed, because applied entries may then be missing.
     pub fn flush_db(&self) -> Result<Arc<StateDb>, Fault> {
-        if let Some(fault) = self.fault() {
-            return Err(fault);
+        self.lock_flushed().map(|(_, db)| db)
+    }
+
+    /// Like [`Self::flush_db`], but also returns the lock of the in-memory state, which is then at the same entry.
+    fn lock_flushed(&self) -> Result<(RwLockWriteGuard<'_, Inner>, Arc<StateDb>), Fault> {
+        loop {
+            if let Some(fault) = self.fault() {
+                return Err(fault);
+            }
+            let mut inner = self.inner.write();
+            let db = self.current_db();
+            match inner.unwritten.as_ref().map_or(Ok(()), |changes| db.commit(changes, &inner.state, &inner.position)) {
+                // Wait without the lock, because the runtime thread takes it for every request.
+                Err(fault) if fault.would_block() => drop(inner),
+                result => {
+                    result?;
+                    inner.unwritten = None;
+                    return Ok((inner, db));
+                }
+            }
+            db.wait_until_writable()?;
         }
-        let mut inner = self.inner.write();
-        let db = self.current_db();
-        inner.write_changes(&db)?;
-        Ok(db)
+    }
+
+    /// For how long the disk has kept apply or a query waiting without any progress; zero if nothing is waiting.
+    pub fn hung_for(&self) -> Duration {
+        self.db.read().waits.hung_for(Instant::now())
     }
 
     /// The database in use, which may lack the newest applied entries. Use [`Self::flush_db`] if you need those.
@@ -341,10 +384,9 @@ impl ReplicatedState {
     /// for an operation that ends an open hold, which still needs an entry. Also returns the log index that must be
     /// released before these decisions are sent.
     pub fn decide_without_log(&self, operations: &[Operation]) -> Result<(Vec<Option<Decision>>, u64), Fault> {
-        let keys: Vec<_> = operations.iter().map(|operation| operation.key().normalized().stored()).collect();
         let db = self.flush_db()?;
         let mut decisions = Vec::with_capacity(operations.len());
-        for (operation, stored) in operations.iter().zip(db.outcomes(&keys)?) {
+        for (operation, stored) in operations.iter().zip(db.outcomes(&outcome_keys(operations))?) {
             decisions.push(match (stored, operation) {
                 (Some(stored), _) => Some(stored.repeated_by(operation)),
                 (None, Operation::OnBasket(request)) => match db.row(&rows::numbered(rows::LINE_COUNT, request.id))? {
@@ -405,39 +447,57 @@ impl ReplicatedState {
         self.recent.lock().checksum_at(index)
     }
 
-    /// Applies committed entries in order, and returns the decisions about the operations of each entry. After an
-    /// error, the replica must stop.
+    /// Applies the next committed entry, and returns the decisions about its operations. After an error, the replica
+    /// must stop.
+    pub async fn apply_next(self: &Arc<Self>, entry: &Entry) -> Result<AppliedCommand, Fault> {
+        let applied = async {
+            let prefetch = Arc::new(Prefetch::of(entry, self.current_db())?);
+            let state = Arc::clone(self);
+            let loading = Arc::clone(&prefetch);
+            let loaded = self.apply_readers.run(prefetch.jobs(), move |job| loading.load(&state, job)).await?;
+            let response = self.execute(entry, &prefetch, loaded)?;
+            if self.inner().has_many_unwritten() {
+                let state = Arc::clone(self);
+                self.apply_readers.run(1, move |_| state.flush_db().map(drop)).await?;
+            }
+            Ok(response)
+        };
+        applied.await.inspect_err(|fault: &Fault| self.fail(fault.clone()))
+    }
+
+    /// Like [`Self::apply_next`], for several entries and without a runtime. Blocks.
     pub fn apply(&self, entries: &[&Entry]) -> Result<Vec<AppliedCommand>, Fault> {
-        let db = self.current_db();
-        let mut responses = Vec::with_capacity(entries.len());
-        let mut published = Vec::with_capacity(entries.len());
-        let applied;
-        {
+        let apply = |entry: &&Entry| {
+            let prefetch = Prefetch::of(entry, self.current_db())?;
+            let loaded = (0..prefetch.jobs()).map(|job| prefetch.load(self, job)).collect::<Result<_, _>>()?;
+            let response = self.execute(entry, &prefetch, loaded)?;
+            if self.inner().has_many_unwritten() {
+                self.flush_db()?;
+            }
+            Ok(response)
+        };
+        entries.iter().map(apply).collect::<Result<_, Fault>>().inspect_err(|fault| self.fail(fault.clone()))
+    }
+
+    /// Applies an entry whose records have been loaded. Its changes join the unwritten ones.
+    fn execute(&self, entry: &Entry, prefetch: &Prefetch, loaded: Vec<JobOutcomes>) -> Result<AppliedCommand, Fault> {
+        let (decisions, recent) = {
             let mut inner = self.inner.write();
             let _guard = AbortOnPanic;
             let Inner { state, position, unwritten } = &mut *inner;
-            let mut applier = Applier::new(state, &*db);
+            let mut applier = Applier::new(state, prefetch);
             applier.changes = unwritten.take().unwrap_or_default();
-            for entry in entries {
-                // After an error, the unwritten changes are lost. So record the fault, which makes `flush_db` fail;
-                // otherwise a read would see a database that is missing those changes.
-                let (decisions, recent) =
-                    apply_entry(&mut applier, position, entry).inspect_err(|fault| self.fail(fault.clone()))?;
-                published.extend(recent);
-                responses.push(AppliedCommand { decisions });
-            }
-            let changes = unwritten.insert(applier.changes);
-            applied = position.last_applied;
+            // After an error, the unwritten changes are lost. So record the fault under the lock, which makes
+            // `flush_db` fail; otherwise a read would see a database that is missing those changes.
+            let applied = apply_entry(&mut applier, position, entry, |applier, _| prefetch.apply(applier, loaded))
+                .inspect_err(|fault| self.fail(fault.clone()))?;
+            *unwritten = Some(applier.changes);
             self.set_totals(state.totals);
-            // The log makes the changes durable, so they may stay in memory until there are many or a reader needs them.
-            let rows = changes.orders.len() + changes.stocks.len() + changes.rows.len();
-            if changes.outcomes.len() >= UNWRITTEN_OUTCOMES_MAX || rows >= UNWRITTEN_ROWS_MAX {
-                inner.write_changes(&db)?;
-            }
-        }
-        self.recent.lock().extend(published, index_of(applied));
-        self.applied.send_replace(applied);
-        Ok(responses)
+            applied
+        };
+        self.recent.lock().extend(recent, entry.log_id.index);
+        self.applied.send_replace(Some(entry.log_id));
+        Ok(AppliedCommand { decisions })
     }
 
     /// Creates a checkpoint for a backup, which is deleted when it is dropped. Returns `None` while another such
@@ -507,11 +567,12 @@ impl Drop for ReplicatedState {
 }
 
 /// Applies one entry, and advances `position` to it. Returns the decisions about its operations, and the stock changes
-/// for the catalog. Entries that Raft writes for itself have neither.
-pub fn apply_entry(
-    applier: &mut Applier<'_, impl Store<Error = Fault>>,
+/// for the catalog. Entries that Raft writes for itself have neither; for all others, it calls `apply_command`.
+pub fn apply_entry<S: Store>(
+    applier: &mut Applier<'_, S>,
     position: &mut LastApplied,
     entry: &Entry,
+    apply_command: impl FnOnce(&mut Applier<'_, S>, &LogCommand) -> Result<AppliedEntry, Fault>,
 ) -> Result<(Vec<Decision>, Option<RecentEntry>), Fault> {
     position.last_applied = Some(entry.log_id);
     match &entry.payload {
@@ -524,11 +585,7 @@ pub fn apply_entry(
         }
         EntryPayload::Normal(command) => {
             let index = entry.log_id.index;
-            // The entry is committed, so skipping it would make this replica diverge from the others. It must stop.
-            let decoded = command.decode().map_err(|error| {
-                Fault::new(FaultKind::Incompatible, format_args!("cannot apply log entry {index}: {error}"))
-            })?;
-            let AppliedEntry { decisions, changed } = applier.apply(index, &decoded)?;
+            let AppliedEntry { decisions, changed } = apply_command(applier, command)?;
             Ok((
                 decisions,
                 Some(RecentEntry {

@@ -24,7 +24,9 @@ const OPEN_FILES_MAX: usize = 256;
 const BLOCK_CACHE_BYTES: usize = 128 << 20;
 /// The bloom filter partition size. Smaller partitions take longer to locate; larger ones make a cache miss read more.
 const FILTER_PARTITION_BYTES: usize = 16 << 10;
-const BLOOM_BITS_PER_KEY: f64 = 10.0;
+/// Each false positive of a filter is a read of the disk, for which a whole log entry waits. With this many bits, about
+/// one in a thousand lookups of a file has one. With the usual 10 bits, it is one in a hundred.
+const BLOOM_BITS_PER_KEY: f64 = 16.0;
 /// Share of a memtable that its bloom filter may use.
 const MEMTABLE_BLOOM_RATIO: f64 = 0.05;
 /// The keys in each write are sorted. With this option, the search for a key's place in the memtable starts at the
@@ -43,6 +45,8 @@ pub(super) fn open_writable(path: &Path) -> Result<DB, Fault> {
     options.set_max_log_file_size(INFO_LOG_BYTES_MAX);
     options.set_max_background_jobs(2);
     options.set_bytes_per_sync(WRITEBACK_BYTES);
+    // Otherwise the query that is the last to use an obsolete file deletes it, perhaps on the runtime thread.
+    options.set_avoid_unnecessary_blocking_io(true);
     Ok(DB::open_cf_descriptors(&options, path, families())?)
 }
 

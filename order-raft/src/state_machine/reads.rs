@@ -1,6 +1,6 @@
 //! Executes queries on the applied state.
 
-use std::ops::Bound;
+use std::{ops::Bound, sync::Arc};
 
 use bazaar_protocol::query::{FoundOrders, Page, PositionsOf, Query, QueryResult, ReadOrder, TypedQuery};
 use bazaar_shop::{
@@ -21,8 +21,16 @@ use crate::raft::fault::Fault;
 pub(super) const QUERY_CHANGES_MAX: usize = 16_384;
 
 impl ReplicatedState {
+    /// Executes queries as [`Self::read`] does, but without blocking the runtime thread. Those that need the disk run in
+    /// parallel.
+    pub async fn read_all(self: &Arc<Self>, queries: Vec<Query>) -> Result<Vec<(QueryResult, u64)>, Fault> {
+        let state = Arc::clone(self);
+        self.query_readers.run(queries.len(), move |number| state.read(&queries[number])).await
+    }
+
     /// Executes a query on the applied state. Also returns the highest log index whose effects the result shows. The
     /// caller must hold back the result until that index is released, which means that no cache has older quantities.
+    /// Blocks.
     pub fn read(&self, query: &Query) -> Result<(QueryResult, u64), Fault> {
         // Read the applied log index and the end of the feed first. The database is flushed afterwards, so it contains
         // every order up to both.
@@ -134,13 +142,9 @@ impl ReplicatedState {
 
     /// Reads one page of the baskets that are held. The page ends early once its baskets have many lines.
     fn holds(&self, query: &OpenHolds) -> Result<Page<Basket>, Fault> {
-        // This call fails if the state has had a fault, after which applied entries may be missing.
-        self.flush_db()?;
         // Holds change and end during the read. So take the ids and a snapshot of the database under one lock, which
         // makes them describe the same moment.
-        let mut inner = self.inner.write();
-        let db = self.current_db();
-        inner.write_changes(&db)?;
+        let (inner, db) = self.lock_flushed()?;
         let snapshot = db.db().snapshot();
         let ids = inner.state.holds.ids(query);
         let log_index = index_of(inner.position.last_applied);

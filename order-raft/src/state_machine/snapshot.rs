@@ -315,7 +315,10 @@ pub fn stored_position(root: &Path) -> Result<Option<LogId>> {
 /// Reads `CURRENT` in a replica's `state` directory, and returns the directory of the generation that it names.
 pub fn current_generation(state: &Path) -> Result<PathBuf> {
     let file = state.join(CURRENT);
-    let name = fs::read(&file).map_err(|error| Fault::corrupt(format!("cannot read {}: {error}", file.display())))?;
+    let name = fs::read(&file).map_err(|error| match error.kind() {
+        io::ErrorKind::NotFound => Fault::corrupt(format!("cannot read {}: {error}", file.display())),
+        _ => Fault::of_read(&file, error),
+    })?;
     // Reject paths that only end in a generation's name.
     let is_name = |name: &str| generation_number(Path::new(name)).is_some_and(|number| name == generation_name(number));
     let name = String::from_utf8(name).ok().filter(|name| is_name(name));

@@ -8,6 +8,7 @@
 use std::{
     path::{Path, PathBuf},
     sync::{Once, OnceLock},
+    time::Duration,
 };
 
 use anyhow::{Context, Result};
@@ -23,7 +24,8 @@ use bazaar_shop::{
 };
 use bytes::Bytes;
 use rocksdb::{
-    ColumnFamily, DB, Direction, FlushOptions, IteratorMode, ReadOptions, Snapshot, WriteBatch,
+    ColumnFamily, DB, DBPinnableSlice, Direction, FlushOptions, IteratorMode, ReadOptions, Snapshot, WriteBatch,
+    WriteOptions,
     checkpoint::Checkpoint,
     properties::{CUR_SIZE_ALL_MEM_TABLES, LIVE_SST_FILES_SIZE},
 };
@@ -40,6 +42,7 @@ use crate::{
         families::{FAMILIES, META, ORDERS, OUTCOMES, ROWS, STOCKS},
         options::{open_to_read, open_writable},
         order_rows::{self, GROUP_ORDERS, OrderRow},
+        readers::{self, Waits},
     },
 };
 
@@ -58,6 +61,10 @@ const DIGEST_KEY_PREFIX: &[u8] = b"digest/";
 
 /// Chunk size for copying or scrubbing rows.
 pub(super) const STEP_BYTES: usize = 1 << 20;
+
+/// The maximum number of keys in one batched lookup. That is faster than single ones, but RocksDB reads the blocks of
+/// these keys one after the other.
+pub(super) const LOOKUP_KEYS_MAX: usize = 16;
 
 /// A stored key and its value.
 pub type Row = (Vec<u8>, Vec<u8>);
@@ -91,6 +98,7 @@ pub struct StateDb {
     /// The first corruption found in old rows, which does not stop the replica: see
     /// [`super::ReplicatedState::old_corruption`].
     pub(super) old_corruption: OnceLock<Fault>,
+    pub(super) waits: Waits,
 }
 
 /// Holds the first fault of a state database and wakes its waiters. After a fault, the replica must stop.
@@ -110,7 +118,18 @@ impl StateDb {
     pub fn open(path: &Path, faults: Faults) -> Result<Self> {
         let db = open_writable(path)
             .map_err(|fault| fault.during(format_args!("cannot open the state database {}", path.display())))?;
-        Ok(Self { db: Some(db), path: path.to_owned(), retired: false.into(), old_corruption: OnceLock::new(), faults })
+        Ok(Self::new(db, path, faults))
+    }
+
+    fn new(db: DB, path: &Path, faults: Faults) -> Self {
+        Self {
+            db: Some(db),
+            path: path.to_owned(),
+            retired: false.into(),
+            faults,
+            old_corruption: OnceLock::new(),
+            waits: Waits::default(),
+        }
     }
 
     /// Reads the position of a checkpoint without changing it.
@@ -127,17 +146,10 @@ impl StateDb {
     /// Opens a checkpoint without changing it.
     pub fn open_read_only(path: &Path) -> Result<Self> {
         let db = open_to_read(path).with_context(|| format!("cannot read the checkpoint {}", path.display()))?;
-        Ok(Self {
-            db: Some(db),
-            path: path.to_owned(),
-            retired: false.into(),
-            old_corruption: OnceLock::new(),
-            faults: Faults::new(None),
-        })
+        Ok(Self::new(db, path, Faults::new(None)))
     }
 
-    /// Reads all of a checkpoint to verify its checksums. Fails only if files are corrupt or missing; other errors, and
-    /// a checkpoint that was deleted as a whole, count as success.
+    /// Reads all of a checkpoint to verify its checksums. A checkpoint that was deleted as a whole counts as success.
     pub fn verify(path: &Path) -> Result<(), Fault> {
         let read_all = || -> Result<(), Fault> {
             let db = open_to_read(path)?;
@@ -152,10 +164,11 @@ impl StateDb {
         };
         // An old checkpoint can be deleted at any time. Its directory is then gone, or empty because opening has
         // created it again.
-        let is_deleted = || !path.exists() || std::fs::remove_dir(path).is_ok();
+        let is_deleted = || matches!(path.try_exists(), Ok(false)) || std::fs::remove_dir(path).is_ok();
         match read_all() {
-            Err(fault) if fault.is_untrusted() && !is_deleted() => {
-                Err(fault.during(format_args!("the checkpoint {} is corrupt", path.display())))
+            Err(fault) if !is_deleted() => {
+                let verdict = if fault.is_untrusted() { "is corrupt" } else { "cannot be verified" };
+                Err(fault.during(format_args!("the checkpoint {} {verdict}", path.display())))
             }
             _ => Ok(()),
         }
@@ -177,12 +190,28 @@ impl StateDb {
 
     /// Reads and decodes the record under `key` in the column family `family`; `None` if there is no such record.
     fn read<T: DeserializeOwned>(&self, family: &str, key: &[u8]) -> Result<Option<T>, Fault> {
-        let bytes = self.db().get_pinned_cf(self.family(family), key).map_err(|error| self.failed(family, &error))?;
-        bytes.map(|bytes| self.decode(family, &bytes)).transpose()
+        self.read_bytes(family, key, None)?.map(|bytes| self.decode(family, &bytes)).transpose()
+    }
+
+    /// Reads a record without decoding it, as of `snapshot` if there is one.
+    pub(super) fn read_bytes(
+        &self,
+        family: &str,
+        key: &[u8],
+        snapshot: Option<&Snapshot<'_>>,
+    ) -> Result<Option<DBPinnableSlice<'_>>, Fault> {
+        readers::may_continue()?;
+        let mut options = readers::read_options();
+        if let Some(snapshot) = snapshot {
+            options.set_snapshot(snapshot);
+        }
+        let found =
+            self.waits.track(Duration::ZERO, || self.db().get_pinned_cf_opt(self.family(family), key, &options));
+        found.map_err(|error| self.failed(family, &error))
     }
 
     /// Decodes a record of the column family `family`. An error is also recorded as a fault.
-    fn decode<T: DeserializeOwned>(&self, family: &str, bytes: &[u8]) -> Result<T, Fault> {
+    pub(super) fn decode<T: DeserializeOwned>(&self, family: &str, bytes: &[u8]) -> Result<T, Fault> {
         self.decoded(family, codec::decode(bytes))
     }
 
@@ -199,6 +228,9 @@ impl StateDb {
     /// Records a fault and returns it with the database's path in its message. `operation` is a column family or an
     /// action such as "write". Corruption in old rows is only recorded; any other fault stops the replica.
     fn fault(&self, operation: &str, fault: Fault) -> Fault {
+        if fault.would_block() {
+            return fault;
+        }
         let fault = fault.during(format_args!("cannot use the state database {} ({operation})", self.path.display()));
         // Only the reader of a corrupt order, outcome or row fails. If that is apply, it stops the replica itself.
         if [ORDERS, OUTCOMES, ROWS].contains(&operation) && fault.is_untrusted() {
@@ -285,8 +317,7 @@ impl StateDb {
         family: &str,
         key: &[u8],
     ) -> Result<Option<T>, Fault> {
-        let bytes = snapshot.get_pinned_cf(self.family(family), key).map_err(|error| self.failed(family, &error))?;
-        bytes.map(|bytes| self.decode(family, &bytes)).transpose()
+        self.read_bytes(family, key, Some(snapshot))?.map(|bytes| self.decode(family, &bytes)).transpose()
     }
 
     /// Reads all stocks, as they are at one log index.
@@ -306,7 +337,8 @@ impl StateDb {
         })
     }
 
-    /// Atomically writes the changes and the position after them.
+    /// Atomically writes the changes and the position after them. If RocksDB stalls writes because its flushes or
+    /// compactions are behind, this writes nothing and fails with [`FaultKind::WouldBlock`].
     pub fn commit(&self, changes: &Changes, state: &AppliedState, position: &LastApplied) -> Result<(), Fault> {
         let mut batch = WriteBatch::default();
         // Looking up a column family takes as long as adding a row, so do it only when the family changes.
@@ -321,7 +353,20 @@ impl StateDb {
                 None => batch.delete_cf(family, key),
             }
         });
-        self.write(batch)
+        let mut options = WriteOptions::default();
+        options.disable_wal(true);
+        options.set_no_slowdown(true);
+        self.db().write_opt(batch, &options).map_err(|error| self.failed("write", &error))
+    }
+
+    /// Waits for as long as RocksDB stalls writes.
+    pub(super) fn wait_until_writable(&self) -> Result<(), Fault> {
+        readers::may_block()?;
+        let written = self.waits.track(readers::EXCUSED_MAX, || self.write(WriteBatch::default()));
+        // Even this write does not wait if a background error keeps the stall from ending.
+        written.map_err(
+            |fault| if fault.would_block() { self.fault("write", Fault::new(FaultKind::Io, fault)) } else { fault },
+        )
     }
 
     /// The keys and records in [`ROWS`] whose keys start with `prefix`, as they are at the time of the call.
@@ -331,9 +376,10 @@ impl StateDb {
         start: IteratorMode<'_>,
     ) -> impl Iterator<Item = Result<(Box<[u8]>, T), Fault>> + use<'_, T> {
         // Without bounds, RocksDB would step over all deleted rows next to the range.
-        let mut options = ReadOptions::default();
+        let mut options = readers::read_options();
         options.set_iterate_range(rocksdb::PrefixRange(prefix));
         self.db().iterator_cf_opt(self.family(ROWS), options, start).map(|row| {
+            readers::may_continue()?;
             let (key, record) = row.map_err(|error| self.failed(ROWS, &error))?;
             Ok((key, self.decode(ROWS, &record)?))
         })
@@ -388,12 +434,14 @@ impl StateDb {
     fn order_records(&self, after: u64) -> impl Iterator<Item = Result<Bytes, Fault>> {
         let first = after.saturating_add(1).to_be_bytes();
         // Bypass the cache: the index reads every order once, which would evict the bloom filters that trades need.
-        let mut options = ReadOptions::default();
+        let mut options = readers::read_options();
         options.fill_cache(false);
         let rows =
             self.db().iterator_cf_opt(self.family(ORDERS), options, IteratorMode::From(&first, Direction::Forward));
-        let rows =
-            rows.map(|row| self.decode::<OrderRow>(ORDERS, &row.map_err(|error| self.failed(ORDERS, &error))?.1));
+        let rows = rows.map(|row| {
+            readers::may_continue()?;
+            self.decode::<OrderRow>(ORDERS, &row.map_err(|error| self.failed(ORDERS, &error))?.1)
+        });
         rows.enumerate().flat_map(move |(position, row)| match row {
             Ok(records) => {
                 // If the first row is shared, it starts with its group, which may be before the first wanted order.
@@ -512,20 +560,19 @@ impl Store for StateDb {
 
     /// Looks up the stored outcome for each key, in the order of `keys`; `None` for a new key.
     fn outcomes(&self, keys: &[StoredKey]) -> Result<Vec<Option<StoredOutcome>>, Fault> {
-        // RocksDB's batched lookup has a high setup cost, so a single key gets a plain read.
-        if let [key] = keys {
-            return Ok(vec![self.read(OUTCOMES, &key.to_bytes())?]);
+        // RocksDB's batched lookup has a high setup cost. It also reads files even if its options forbid that.
+        if keys.len() == 1 || readers::is_inline() {
+            return keys.iter().map(|key| self.read(OUTCOMES, &key.to_bytes())).collect();
         }
-        // Sort the keys here, which is faster than in RocksDB. Each key keeps its position in `keys`.
-        let mut sorted: Vec<(StoredKey, usize)> = keys.iter().copied().zip(0..).collect();
-        sorted.sort_unstable();
-        let encoded: Vec<_> = sorted.iter().map(|(key, _)| key.to_bytes()).collect();
-        let is_sorted = true;
-        let found = self.db().batched_multi_get_cf(self.family(OUTCOMES), &encoded, is_sorted);
-        let mut outcomes = vec![None; sorted.len()];
-        for ((_, position), bytes) in sorted.iter().zip(found) {
-            let bytes = bytes.map_err(|error| self.failed(OUTCOMES, &error))?;
-            outcomes[*position] = bytes.map(|bytes| self.decode(OUTCOMES, &bytes)).transpose()?;
+        let mut outcomes = Vec::with_capacity(keys.len());
+        // In small steps, so that a long list of old keys does not look like a disk that hangs.
+        for keys in keys.chunks(LOOKUP_KEYS_MAX) {
+            let encoded: Vec<_> = keys.iter().map(|key| key.to_bytes()).collect();
+            let look_up = || self.db().batched_multi_get_cf(self.family(OUTCOMES), &encoded, keys.is_sorted());
+            for bytes in self.waits.track(Duration::ZERO, look_up) {
+                let bytes = bytes.map_err(|error| self.failed(OUTCOMES, &error))?;
+                outcomes.push(bytes.map(|bytes| self.decode(OUTCOMES, &bytes)).transpose()?);
+            }
         }
         Ok(outcomes)
     }

@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// The value of the `Upgrade` header. Changing it rules out a rolling upgrade; CONTRIBUTING.md says how messages grow.
-const PROTOCOL: &str = "bazaar-link/15";
+const PROTOCOL: &str = "bazaar-link/16";
 const HELLO: &str = "bazaar-hello";
 const PADDING: &str = "bazaar-padding";
 const ERROR_BYTES_MAX: usize = 16 * 1024;

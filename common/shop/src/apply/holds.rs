@@ -97,10 +97,16 @@ impl Holds {
 
     /// The id of an open hold that has expired, if there is one.
     pub fn next_expired(&self, now: Timestamp) -> Option<u64> {
-        // Checking two holds is enough: the one with the earliest deadline, and the one with the latest start, because
-        // a hold created too far in the future also counts as expired.
-        let candidates = self.by_deadline.first().into_iter().chain(self.by_start.last());
-        candidates.map(|(_, id)| *id).find(|id| self.is_expired(*id, now))
+        self.expired(now).next()
+    }
+
+    /// The ids of the open holds that have expired, in the order in which sweeps end them. An id can appear twice.
+    pub(super) fn expired(&self, now: Timestamp) -> impl Iterator<Item = u64> {
+        // They are those with the earliest deadlines, and those with the latest starts, because a hold created too far
+        // in the future also counts as expired.
+        let is_expired = move |(_, id): &&(Timestamp, u64)| self.is_expired(*id, now);
+        let overdue = self.by_deadline.iter().take_while(is_expired);
+        overdue.chain(self.by_start.iter().rev().take_while(is_expired)).map(|(_, id)| *id)
     }
 
     /// The ids of the open holds that match `query`, in ascending order. It returns up to one more than the limit, so

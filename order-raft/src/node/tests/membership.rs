@@ -11,7 +11,11 @@ use super::{
     quorum::{busy, conflict, despite_late_responses},
     *,
 };
-use crate::{membership::joining::join_reply, state_machine::tests::apply};
+use crate::{
+    membership::joining::join_reply,
+    raft::fault::{Fault, FaultKind},
+    state_machine::tests::apply,
+};
 
 #[tokio::test]
 async fn a_running_replica_accepts_only_the_bootstrap_steps_of_its_own_cluster() {

@@ -349,3 +349,14 @@ async fn a_leader_that_gets_too_little_cpu_time_reports_it() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn a_leader_whose_disk_hangs_resigns() {
+    let cluster = Cluster::start(2).await;
+    let limit = cluster.replica.view.peers.leader_silence_max;
+    assert!(!cluster.replica.condition.hangs_for(limit));
+    crate::state_machine::tests::cold::hang(&cluster.state, 2 * limit);
+    let has_resigned =
+        || cluster.replica.events.all().iter().any(|event| event.what.contains("its disk is not responding"));
+    wait_until("the leader resigns", has_resigned).await;
+}

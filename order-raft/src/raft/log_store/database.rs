@@ -11,8 +11,9 @@ use bazaar_runtime::{
 };
 use bazaar_shop::codec::{self, DecodeError};
 use rocksdb::{
-    BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType, DBRecoveryMode,
-    FlushOptions, IteratorMode, LogLevel, Options, ReadOptions, WriteBatch, properties::LIVE_SST_FILES_SIZE,
+    BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType, DBRawIterator,
+    DBRecoveryMode, Env, FlushOptions, IteratorMode, LogLevel, Options, ReadOptions, WriteBatch,
+    properties::LIVE_SST_FILES_SIZE,
 };
 
 use super::LogOwner;
@@ -46,7 +47,10 @@ const WRITE_BUFFERS_MAX: i32 = 3;
 /// The size of RocksDB's read cache. It is small, because the log is read from disk only for followers that are far
 /// behind.
 const BLOCK_CACHE_BYTES: usize = 8 * 1024 * 1024;
+/// One flush and one compaction.
 const BACKGROUND_JOBS_MAX: i32 = 2;
+/// The log and the state.
+const DATABASES: i32 = 2;
 const OPEN_FILES_MAX: usize = 256;
 
 /// The log's RocksDB database, with one column family for entries and one for records such as the vote. Both share one
@@ -72,6 +76,11 @@ impl Database {
     /// Opens the database, or creates it.
     pub(super) fn open(path: &Path) -> anyhow::Result<Self> {
         records::check(path)?;
+        // All databases of a process share RocksDB's background threads. With one of each kind, the log's flushes and
+        // compactions would wait for the much longer ones of the state, until RocksDB stalled the appends.
+        let mut threads = Env::new()?;
+        threads.set_background_threads(DATABASES);
+        threads.set_high_priority_background_threads(DATABASES);
         let db = DB::open_cf_descriptors(&database_options(), path, families()).map_err(|error| {
             Fault::from(&error).during(format_args!("cannot open the Raft log in {}", path.display()))
         })?;
@@ -208,37 +217,44 @@ impl Database {
 
     /// The first entry at or after `start`.
     pub(super) fn first_entry(&self, start: u64) -> io::Result<Option<Entry>> {
-        self.scan(start, None, IteratorMode::Start).next().transpose().map(|found| found.map(|(_, entry)| entry))
+        self.entries(start, u64::MAX).next().transpose().map(|found| found.map(|(_, entry)| entry))
     }
 
     /// The last entry at or after `start`.
     pub(super) fn last_entry(&self, start: u64) -> io::Result<Option<Entry>> {
-        self.scan(start, None, IteratorMode::End).next().transpose().map(|found| found.map(|(_, entry)| entry))
+        let mut rows = self.rows(start, u64::MAX);
+        rows.seek_to_last();
+        self.current(&rows).map(|found| found.map(|(_, entry)| entry))
     }
 
-    /// The entries of `[start, end)` with their encoded sizes. Later changes to the database are not visible.
+    /// The entries of `[start, end)` with their encoded sizes. Later changes to the database are not visible. Nothing is
+    /// read until the first entry is requested.
     pub(super) fn entries(&self, start: u64, end: u64) -> impl Iterator<Item = io::Result<(usize, Entry)>> {
-        self.scan(start, Some(end), IteratorMode::Start)
+        let mut rows = self.rows(start, end);
+        (0_u64..).map_while(move |step| {
+            if step == 0 {
+                rows.seek_to_first()
+            } else {
+                rows.next()
+            }
+            self.current(&rows).transpose()
+        })
     }
 
-    /// Iterates over the entries in `[start, end)`, with their encoded sizes. `mode` says at which end to start.
-    fn scan(
-        &self,
-        start: u64,
-        end: Option<u64>,
-        mode: IteratorMode,
-    ) -> impl Iterator<Item = io::Result<(usize, Entry)>> {
+    /// An iterator over the entries in `[start, end)`, which has no position yet.
+    fn rows(&self, start: u64, end: u64) -> DBRawIterator<'_> {
         let mut options = ReadOptions::default();
-        // Without this bound, the iterator would have to skip the tombstones of purged entries.
-        options.set_iterate_lower_bound(log_key(start));
-        if let Some(end) = end {
-            options.set_iterate_upper_bound(log_key(end));
-        }
+        // Without the lower bound, the iterator would have to skip the tombstones of purged entries.
+        options.set_iterate_range(log_key(start)..log_key(end));
         options.fill_cache(false);
-        self.db.iterator_cf_opt(self.log(), options, mode).map(|item| {
-            let (key, value) = item.map_err(|error| self.read_error(&error))?;
-            Ok((value.len(), decode_entry(&self.path, self.index(&key)?, &value)?))
-        })
+        self.db.raw_iterator_cf_opt(self.log(), options)
+    }
+
+    /// The entry at the position of `rows`, with its encoded size; `None` at the end.
+    fn current(&self, rows: &DBRawIterator<'_>) -> io::Result<Option<(usize, Entry)>> {
+        rows.status().map_err(|error| self.read_error(&error))?;
+        let decode = |(key, value): (_, &[u8])| Ok((value.len(), decode_entry(&self.path, self.index(key)?, value)?));
+        rows.item().map(decode).transpose()
     }
 
     /// Converts a RocksDB error into an I/O error that carries a `Fault` and includes this log's directory.

@@ -108,6 +108,8 @@ impl LogBounds {
 struct LogMemory {
     bounds: LogBounds,
     recent: RecentEntries,
+    /// A copy of the stored vote. Raft reads it for each append that it sends, and must not wait for the disk.
+    vote: Option<Vote>,
     /// The last committed log id, while it waits to be written with the next append or when the log closes.
     committed: Option<LogId>,
     /// What the sync mark will say after the next sync. It is raised after an append, and lowered before a truncation.
@@ -167,7 +169,8 @@ impl LogStore {
         let fatal = Arc::new(Fatal::new(on_fatal));
         // Opening the database made everything it found durable.
         let mark_file = Arc::new(SyncMarkFile::create(mark, Arc::clone(&fatal), FileWatch::new(&db))?);
-        let state = LogMemory { bounds, recent: RecentEntries::default(), committed: None, mark };
+        let vote = db.meta_record(VOTE)?;
+        let state = LogMemory { bounds, recent: RecentEntries::default(), vote, committed: None, mark };
         let state = Arc::new(Mutex::new(state));
         let synced = Arc::clone(&db);
         let unwritten = Arc::clone(&state);
@@ -302,15 +305,17 @@ impl LogStore {
         self.flusher.submit(Box::new(done));
     }
 
-    /// The stored vote. A failed read is fatal.
-    pub(crate) fn vote(&self) -> io::Result<Option<Vote>> {
-        self.db.meta_record(VOTE).map_err(|error| self.fatal.report(error.into()))
+    /// The last vote that was written.
+    pub(crate) fn vote(&self) -> Option<Vote> {
+        self.state.lock().vote
     }
 
     /// Writes the vote, without syncing.
     pub(crate) fn write_vote(&self, vote: &Vote) -> io::Result<()> {
         self.put_meta(VOTE, vote)?;
-        self.state.lock().mark.term = vote.leader_id.term;
+        let mut state = self.state.lock();
+        state.vote = Some(*vote);
+        state.mark.term = vote.leader_id.term;
         Ok(())
     }
 
@@ -466,7 +471,8 @@ impl LogStore {
     fn read_unchecked(&self, range: &impl RangeBounds<u64>, bytes_max: usize) -> io::Result<Vec<Entry>> {
         let state = self.state.lock();
         let Some((start, end)) = state.bounds.clamp(range) else { return Ok(Vec::new()) };
-        // The iterator is a snapshot taken under the lock, so it still contains entries that are removed later.
+        // The iterator is a snapshot taken under the lock, so it still contains entries that are removed later. It
+        // reads the disk only afterwards, because the runtime thread needs that lock.
         let mut stored = self.db.entries(start, end);
         drop(state);
         let mut bytes_left = bytes_max;

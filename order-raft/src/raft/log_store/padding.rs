@@ -27,7 +27,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::raft::records;
+use crate::raft::{fault::Fault, records};
 
 /// The byte of which padding consists. As both bytes of a record's length, it exceeds the size of a block.
 pub(super) const PADDING: u8 = 0xff;
@@ -76,7 +76,8 @@ pub(super) fn seal(directory: &Path) -> io::Result<()> {
     let files = write_ahead_files(directory)?;
     for (_, path) in &files {
         // At a header of zeros, RocksDB would silently skip to its next block.
-        if let Some(offset) = records::find(path, |header| header.record_type == 0 && header.length == 0)? {
+        let zeros = records::find(path, |header| header.record_type == 0 && header.length == 0);
+        if let Some(offset) = zeros.map_err(|error| Fault::of_read(path, error))? {
             File::options().write(true).open(path)?.write_all_at(&[PADDING; 2], offset + records::LENGTH_OFFSET)?;
         }
         // A file that has lost its last records looks complete. RocksDB compares the sequence numbers of two files only

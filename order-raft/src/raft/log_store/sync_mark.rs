@@ -58,7 +58,7 @@ impl SyncMark {
                 None => Err(corrupt(log, &format!("{} has an invalid checksum", path.display()))),
             },
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(io::Error::other(format!("cannot read {}: {error}", path.display()))),
+            Err(error) => Err(Fault::of_read(&path, error).into()),
         }
     }
 

@@ -20,7 +20,7 @@ use super::*;
 
 /// Per unit of operation weight. An order with maximum-length strings takes about 500 bytes.
 const OPERATION_BYTES_MAX: usize = 2_048;
-/// Per query item. Large reads run on another thread, and one call has at most 1,024 items.
+/// Per query item. One call has at most 1,024 items.
 const QUERY_BYTES_MAX: usize = 12_288;
 
 fn stock(number: usize) -> String {
@@ -35,7 +35,7 @@ fn account() -> AccountId {
     "a".repeat(64).parse().unwrap()
 }
 
-fn buy(text: &str) -> Trade {
+pub(super) fn buy(text: &str) -> Trade {
     let reference = Reference::new(&"x".repeat(64)).ok();
     Trade { key: long_key(text), account: Some(account()), reference, ..trade("k", &stock(0), Side::Buy, 1) }
 }
@@ -57,7 +57,7 @@ fn settle(text: &str, id: u64, action: BasketAction, lines: usize) -> Operation 
 }
 
 /// Basket 1 is confirmed, and baskets 2 to 4 are held.
-fn prepared() -> (tempfile::TempDir, Arc<ReplicatedState>) {
+pub(super) fn prepared() -> (tempfile::TempDir, Arc<ReplicatedState>) {
     let (directory, state) = open();
     apply(&state, 1, &Command::new((0..BASKET_LINES_MAX).map(|line| listing(&stock(line), 100)).collect()));
     let holds = ["a", "b", "c"].map(|text| basket(text, 1, Some(60)));
@@ -67,7 +67,7 @@ fn prepared() -> (tempfile::TempDir, Arc<ReplicatedState>) {
     (directory, state)
 }
 
-fn operations() -> Vec<(&'static str, Operation)> {
+pub(super) fn operations() -> Vec<(&'static str, Operation)> {
     let back = Return { key: long_key("back"), number: 1, quantity: None, restock: true, actor: Actor::Token };
     let change = |lines| BasketAction::Change { lines, hold_seconds: Some(60) };
     let other_lines = (0..BASKET_LINES_MAX).map(|line| trade("k", &stock(line), Side::Buy, 2).line()).collect();
@@ -93,7 +93,7 @@ fn operations() -> Vec<(&'static str, Operation)> {
     ]
 }
 
-fn queries() -> Vec<(&'static str, Query)> {
+pub(super) fn queries() -> Vec<(&'static str, Query)> {
     let limit = PAGE_ORDERS_MAX;
     let account = account();
     let find = |name, account: Option<_>| FindOrders {

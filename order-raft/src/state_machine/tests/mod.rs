@@ -2,6 +2,7 @@
 
 mod audit;
 mod baskets;
+pub(crate) mod cold;
 mod costs;
 mod events;
 mod layout;

@@ -161,7 +161,7 @@ fn responses() -> Vec<Frame<Extensible<PeerStatus>>> {
         quorum_round_trip: Some(Duration::from_millis(1)),
         sync_time: Duration::from_millis(2),
         unsynced_for: Duration::from_millis(400),
-        partly_received_bytes: 70_000,
+        is_receiving: true,
         leads_term: None,
         lost_leader: Some(LostLeader { vote: vote(), last_log_id: Some(log_id(2, 7)) }),
     };

@@ -107,7 +107,10 @@ impl Replica for InMemory {
         let mut published = Vec::new();
         let mut applier = Applier::new(&mut self.state, &self.rows);
         for entry in entries {
-            let (decided, recent) = apply_entry(&mut applier, &mut self.position, entry).expect("a map does not fail");
+            let applied = apply_entry(&mut applier, &mut self.position, entry, |applier, command| {
+                applier.apply(entry.log_id.index, &command.decode().expect("the plan has encoded it"))
+            });
+            let (decided, recent) = applied.expect("a map does not fail");
             decisions.push(decided);
             published.extend(recent);
         }

@@ -370,6 +370,18 @@ async fn the_sync_mark_fits_the_log_before_and_after_entries_are_removed() {
     check_complete(&log.db).unwrap();
 }
 
+#[tokio::test]
+#[cfg(target_os = "linux")]
+async fn a_write_ahead_file_or_a_sync_mark_that_cannot_be_read_is_corruption() {
+    for file in [write_ahead_log, |directory: &TempDir| directory.path().join(SYNC_MARK_FILE)] {
+        let directory = TempDir::new().unwrap();
+        append(&mut open(&directory), [blank(1, 0)]).await;
+        crate::raft::fault::tests::make_unreadable(&file(&directory));
+        let fault = Fault::within(&LogStore::open(&path(&directory), |_| {}).unwrap_err()).unwrap();
+        assert!(fault.is_untrusted() && fault.message.contains("Input/output error"), "{fault}");
+    }
+}
+
 #[test]
 fn only_a_log_that_never_had_a_sync_mark_opens_without_one() {
     let directory = TempDir::new().unwrap();

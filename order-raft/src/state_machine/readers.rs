@@ -1,0 +1,184 @@
+//! Uses the state database without blocking the runtime thread, which Raft needs for its heartbeats (ADR 0036).
+//!
+//! Most of a large state is on disk, where one read can take a millisecond. But most requests need only what RocksDB has
+//! in memory, and moving them to another thread would cost more than they do. So [`Readers::run`] first tries each job
+//! *inline*, on the runtime thread. There the database fails with [`FaultKind::WouldBlock`] instead of reading a file,
+//! waiting for a stalled write, or working for long. The jobs that fail in this way run again on other threads, in
+//! parallel, because a disk serves many reads at once.
+//!
+//! The code of a job is the same in both places. It must be safe to repeat, and must pass `WouldBlock` on.
+
+use std::{
+    cell::Cell,
+    iter,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use futures::future::try_join_all;
+use parking_lot::Mutex;
+use rocksdb::{ReadOptions, ReadTier};
+use tokio::{sync::Semaphore, task::spawn_blocking};
+
+use crate::raft::fault::{Fault, FaultKind};
+
+/// How long the jobs of one call may run inline, even if all their data is in memory.
+const INLINE_TIME_MAX: Duration = Duration::from_millis(1);
+/// How long one caller keeps a thread before others get their turn. A job that has started always finishes.
+const TURN_MAX: Duration = Duration::from_millis(10);
+/// How long a single call may wait for a disk that is working otherwise.
+pub(super) const EXCUSED_MAX: Duration = Duration::from_millis(2_500);
+
+thread_local! {
+    /// While this thread runs jobs inline, the time at which it must stop.
+    static INLINE_UNTIL: Cell<Option<Instant>> = const { Cell::new(None) };
+}
+
+/// Whether the caller runs inline, and so must not block.
+pub(super) fn is_inline() -> bool {
+    INLINE_UNTIL.get().is_some()
+}
+
+/// Fails if the caller runs inline. Call this before anything that waits.
+pub(super) fn may_block() -> Result<(), Fault> {
+    if is_inline() { Err(would_block()) } else { Ok(()) }
+}
+
+/// Fails if the caller runs inline, and its time is up. Call this for each row that is read.
+pub(super) fn may_continue() -> Result<(), Fault> {
+    if INLINE_UNTIL.get().is_some_and(|end| Instant::now() >= end) { Err(would_block()) } else { Ok(()) }
+}
+
+/// The options for a read by the caller. Inline, they allow no access to files.
+pub(super) fn read_options() -> ReadOptions {
+    let mut options = ReadOptions::default();
+    if is_inline() {
+        options.set_read_tier(ReadTier::BlockCache);
+    }
+    options
+}
+
+fn would_block() -> Fault {
+    Fault::new(FaultKind::WouldBlock, "the call would block")
+}
+
+/// A limited number of threads for jobs that wait for the disk.
+#[derive(Debug)]
+pub(super) struct Readers {
+    threads: usize,
+    permits: Arc<Semaphore>,
+}
+
+impl Readers {
+    pub(super) fn new(threads: usize) -> Self {
+        Self { threads, permits: Arc::new(Semaphore::new(threads)) }
+    }
+
+    /// Calls `job` with each number below `jobs`, and returns the results in that order. If the future is dropped, no
+    /// further job starts.
+    ///
+    /// # Errors
+    /// That of the first job that fails for another reason than `WouldBlock`.
+    pub(super) async fn run<T: Send + 'static>(
+        &self,
+        jobs: usize,
+        job: impl Fn(usize) -> Result<T, Fault> + Send + Sync + 'static,
+    ) -> Result<Vec<T>, Fault> {
+        INLINE_UNTIL.set(Some(Instant::now() + INLINE_TIME_MAX));
+        let mut results: Vec<_> = (0..jobs).map(|number| may_continue().and_then(|()| job(number))).collect();
+        INLINE_UNTIL.set(None);
+        // The threads take jobs from the end of this queue.
+        let queue: Vec<usize> =
+            (0..jobs).rev().filter(|number| results[*number].as_ref().is_err_and(Fault::would_block)).collect();
+        if !queue.is_empty() {
+            let threads = queue.len().min(self.threads);
+            let queue = Arc::new(Mutex::new(queue));
+            let job = Arc::new(job);
+            let done = try_join_all((0..threads).map(|_| self.work_off(&queue, Arc::clone(&job)))).await?;
+            done.into_iter().flatten().for_each(|(number, result)| results[number] = result);
+        }
+        results.into_iter().collect()
+    }
+
+    /// Runs the jobs of `queue` on one thread at a time, until none is left. Returns them with their results.
+    async fn work_off<R: Send + 'static>(
+        &self,
+        queue: &Arc<Mutex<Vec<usize>>>,
+        job: Arc<impl Fn(usize) -> R + Send + Sync + 'static>,
+    ) -> Result<Vec<(usize, R)>, Fault> {
+        let mut done = Vec::new();
+        while !queue.lock().is_empty() {
+            let permit = Arc::clone(&self.permits).acquire_owned().await.expect("the semaphore is never closed");
+            // The reference is weak, so that the queue ends with the caller's future.
+            let queue = Arc::downgrade(queue);
+            let job = Arc::clone(&job);
+            let turn = spawn_blocking(move || {
+                let _permit = permit;
+                let end = Instant::now() + TURN_MAX;
+                let next = || queue.upgrade().filter(|_| Instant::now() < end)?.lock().pop();
+                iter::from_fn(next).map(|number| (number, job(number))).collect::<Vec<_>>()
+            });
+            done.extend(turn.await.map_err(|error| Fault::new(FaultKind::Io, error))?);
+        }
+        Ok(done)
+    }
+}
+
+/// The calls that are waiting for the disk on other threads. A disk that hangs no longer stops the runtime thread and its
+/// heartbeats, so the replica has to notice that by itself.
+#[derive(Debug, Default)]
+pub(super) struct Waits {
+    /// For each call, the time from which its wait counts.
+    pub(super) since: Mutex<Vec<Instant>>,
+    /// When the last call returned.
+    returned_at: Mutex<Option<Instant>>,
+}
+
+impl Waits {
+    /// Runs `call`, and counts it as waiting once it has taken longer than `expected`.
+    pub(super) fn track<T>(&self, expected: Duration, call: impl FnOnce() -> T) -> T {
+        if is_inline() {
+            return call();
+        }
+        let since = Instant::now() + expected;
+        self.since.lock().push(since);
+        let result = call();
+        *self.returned_at.lock() = Some(Instant::now());
+        let mut all = self.since.lock();
+        let position = all.iter().position(|time| *time == since).expect("it was added above");
+        all.swap_remove(position);
+        result
+    }
+
+    /// For how long a call has been waiting while no other one has returned; zero if none is waiting.
+    pub(super) fn hung_for(&self, now: Instant) -> Duration {
+        let Some(oldest) = self.since.lock().iter().min().copied() else { return Duration::ZERO };
+        // A disk that completes other reads is only busy. That excuses a call for a while, but not forever, because one
+        // bad sector can hang too.
+        let progress_at = self.returned_at.lock().map_or(oldest, |at| at.clamp(oldest, oldest + EXCUSED_MAX));
+        now.saturating_duration_since(progress_at)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_disk_hangs_if_nothing_returns_or_one_call_never_does() {
+        let start = Instant::now();
+        let at = |ms| start + Duration::from_millis(ms);
+        for (situation, since, returned, now, hung_ms) in [
+            ("nothing is waiting", &[][..], Some(0), 9_000, 0),
+            ("the first read hangs", &[100], None, 500, 400),
+            ("a read hangs after an idle time", &[5_000, 5_100], Some(0), 5_400, 400),
+            ("the disk is busy", &[0, 900], Some(990), 1_000, 10),
+            ("one read hangs while the others work", &[0], Some(9_000), 9_000, 9_000 - EXCUSED_MAX.as_millis()),
+            ("a call that may take a while", &[2_000], Some(0), 1_000, 0),
+        ] {
+            let since = Mutex::new(since.iter().copied().map(at).collect());
+            let waits = Waits { since, returned_at: Mutex::new(returned.map(at)) };
+            assert_eq!(waits.hung_for(at(now)).as_millis(), hung_ms, "{situation}");
+        }
+    }
+}
