@@ -7,7 +7,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bazaar_runtime::offload;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::{
     raft::{fault::Fault, log_store::LogStore},
@@ -16,8 +16,10 @@ use crate::{
 
 /// The interval between scrubs. The first scrub runs at startup, because files are often corrupted during an outage.
 const SCRUB_EVERY: Duration = Duration::from_secs(6 * 3_600);
-/// Throttles the scrub to about 1 MiB per pause, so that it barely affects trades.
-const SCRUB_PAUSE: Duration = Duration::from_millis(50);
+/// The shortest pause after a step of about 1 MiB.
+const PAUSE_MIN: Duration = Duration::from_millis(50);
+/// A pause is at least this many times as long as its step, so the scrub slows down when trades need the disk or the CPU.
+const PAUSE_PER_STEP: u32 = 19;
 
 /// Scrubs now, and again after each pause of [`SCRUB_EVERY`]. Never returns.
 pub(crate) async fn run(log: LogStore, state: Arc<ReplicatedState>, condition: Arc<Condition>) {
@@ -54,9 +56,8 @@ async fn scrub_log(log: &LogStore) -> Result<(), Fault> {
     while let Some(start) = next
         && next <= end
     {
-        sleep(SCRUB_PAUSE).await;
         let log = log.clone();
-        next = offload(move || log.scrub(start)).await?;
+        next = throttled(move || Ok(log.scrub(start)?)).await?;
     }
     Ok(())
 }
@@ -67,12 +68,19 @@ async fn scrub_state(state: &Arc<ReplicatedState>) -> Result<(), Fault> {
         // The key at which the next batch starts. The empty key is the start, and `None` means the end.
         let mut next = Some(Vec::new());
         while let Some(key) = next {
-            sleep(SCRUB_PAUSE).await;
             let state = Arc::clone(state);
-            next = offload(move || state.flush_db()?.scrub(family, &key)).await?;
+            next = throttled(move || state.flush_db()?.scrub(family, &key)).await?;
         }
     }
     Ok(())
+}
+
+/// Runs one step of the scrub on another thread. If it succeeds, pauses.
+async fn throttled<T: Send + 'static>(step: impl FnOnce() -> Result<T, Fault> + Send + 'static) -> Result<T, Fault> {
+    let started = Instant::now();
+    let next = offload(step).await?;
+    sleep(PAUSE_MIN.max(started.elapsed() * PAUSE_PER_STEP)).await;
+    Ok(next)
 }
 
 #[cfg(test)]
