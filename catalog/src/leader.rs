@@ -20,7 +20,7 @@ const SUBMIT_PAUSE: Duration = Duration::from_millis(100);
 /// keys.
 ///
 /// # Errors
-/// The leader's error, or after the deadline `no_leader` or `outcome_unknown`.
+/// `upgrading`, the leader's error, or after the deadline `no_leader` or `outcome_unknown`.
 pub(crate) async fn submit(
     replicas: &Replicas,
     listings: &[Listing],
@@ -31,7 +31,11 @@ pub(crate) async fn submit(
     let mut maybe_applied = false;
     let retrying = async {
         loop {
-            let leader = replicas.directory().leader().map(|(id, _)| id);
+            let (leader, version) = replicas.directory().leader().map(|(id, it)| (id, it.cluster_version)).unzip();
+            // A leader on an older release could not decode the change, and would close the link without a response.
+            if version.is_some_and(|version| operations.iter().any(|operation| operation.min_version() > version)) {
+                return Err(ApiError::upgrading().undecided(Attempt::retry_if(maybe_applied)));
+            }
             let mut directory = replicas.watch();
             // A leader partitioned from its followers keeps its link open but never replies, so abandon and retry the
             // call as soon as another replica becomes leader.

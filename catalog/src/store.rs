@@ -12,7 +12,7 @@ use std::{
 use bazaar_protocol::ClusterId;
 use bazaar_runtime::{
     process::open_files,
-    storage::disk::{INFO_LOG_BYTES_MAX, INFO_LOGS_KEPT},
+    storage::disk::{INFO_LOG_BYTES_MAX, INFO_LOGS_KEPT, TABLE_FORMAT},
 };
 use bazaar_shop::{
     Stock, StockName,
@@ -48,12 +48,12 @@ pub enum StoreError {
         action: &'static str,
         cause: rocksdb::Error,
     },
-    #[error("the catalog's data in {} is corrupt at key '{key}': {cause}; {}", path.display(), HINT)]
+    #[error("cannot read the key '{key}' of the catalog's data in {}: {cause}; {}", path.display(), HINT)]
     Record { path: PathBuf, key: String, cause: DecodeError },
 }
 
-const HINT: &str =
-    "check the disk, or remove the catalog's data directory and start it again; it then gets its data from the leader";
+const HINT: &str = "upgrade the catalog if a newer release has used it; otherwise check the disk, or remove the \
+                    catalog's data directory and start it again; it then gets its data from the leader";
 
 /// Where the catalog keeps its copy of the stocks across restarts.
 pub trait Store: Send + Sync {
@@ -87,7 +87,7 @@ pub struct RocksStore {
 
 impl RocksStore {
     /// Opens or creates the database. Also returns the stored copy and the id of its cluster, if there is a copy. Fails
-    /// if any record is corrupt.
+    /// if any record cannot be read.
     pub fn open(path: &Path) -> Result<(Self, Option<(ClusterId, InventoryCopy)>), StoreError> {
         let families = [STOCKS, META].map(|name| ColumnFamilyDescriptor::new(name, family_options()));
         let db = DB::open_cf_descriptors(&database_options(), path, families)
@@ -101,11 +101,11 @@ impl RocksStore {
     fn load(&self) -> Result<Option<(ClusterId, InventoryCopy)>, StoreError> {
         let position = self.db.get_cf(self.family(META), ORIGIN_KEY).map_err(|cause| self.failed("read", cause))?;
         let Some(position) = position else { return Ok(None) };
-        let position: CopyOrigin = codec::decode(&position).map_err(|cause| self.corrupt(ORIGIN_KEY, cause))?;
+        let position: CopyOrigin = codec::decode(&position).map_err(|cause| self.undecodable(ORIGIN_KEY, cause))?;
         let mut stocks = BTreeMap::new();
         for entry in self.db.iterator_cf(self.family(STOCKS), IteratorMode::Start) {
             let (key, record) = entry.map_err(|cause| self.failed("read", cause))?;
-            let stock = codec::decode::<Stock>(&record).map_err(|cause| self.corrupt(&key, cause))?;
+            let stock = codec::decode::<Stock>(&record).map_err(|cause| self.undecodable(&key, cause))?;
             stocks.insert(stock.name, stock);
         }
         Ok(Some((position.cluster_id, InventoryCopy { applied: position.applied, stocks })))
@@ -144,7 +144,7 @@ impl RocksStore {
     }
 
     /// Builds the error for a record under `key` that cannot be decoded.
-    fn corrupt(&self, key: &[u8], cause: DecodeError) -> StoreError {
+    fn undecodable(&self, key: &[u8], cause: DecodeError) -> StoreError {
         StoreError::Record { path: self.path.clone(), key: String::from_utf8_lossy(key).into_owned(), cause }
     }
 }
@@ -203,7 +203,10 @@ fn family_options() -> Options {
     let mut options = Options::default();
     options.set_write_buffer_size(WRITE_BUFFER_BYTES);
     options.set_max_write_buffer_number(2);
+    options.set_compression_type(rocksdb::DBCompressionType::Lz4);
     let mut blocks = BlockBasedOptions::default();
+    blocks.set_format_version(TABLE_FORMAT);
+    blocks.set_checksum_type(rocksdb::ChecksumType::XXH3);
     blocks.set_block_cache(&Cache::new_lru_cache(BLOCK_CACHE_BYTES));
     options.set_block_based_table_factory(&blocks);
     options

@@ -73,7 +73,12 @@ enum Job {
         data: PathBuf,
     },
     /// For `bazaar recover`.
-    Recover { backup: PathBuf, directories: Vec<PathBuf> },
+    Recover {
+        #[arg(long)]
+        piped: bool,
+        backup: PathBuf,
+        directories: Vec<PathBuf>,
+    },
 }
 
 impl Job {
@@ -83,7 +88,9 @@ impl Job {
             Self::ReadLog { after, limit, data } => {
                 serde_json::to_string(&stopped::read(&data, after, limit, stored_position)?)
             }
-            Self::Recover { backup, directories } => serde_json::to_string(&recover(&directories, &backup)?),
+            Self::Recover { piped, backup, directories } => {
+                serde_json::to_string(&recover(&directories, &backup, piped)?)
+            }
         };
         output::print_line(result?);
         Ok(())

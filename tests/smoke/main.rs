@@ -9,6 +9,7 @@
 mod backup;
 mod crashes;
 mod deploy;
+mod formats;
 mod guides;
 mod readme;
 mod scripts;

@@ -320,6 +320,21 @@ async fn a_refused_change_has_an_unknown_outcome_if_any_earlier_attempt_may_have
 }
 
 #[tokio::test]
+async fn a_change_that_needs_a_newer_cluster_version_is_not_sent_to_the_leader() {
+    let cluster = Cluster::start().await;
+    let directory = tempfile::tempdir().unwrap();
+    let catalog = cluster.catalog(directory.path()).await;
+    catalog.until_listed().await;
+    *cluster.leader.cluster_version.lock() = 0;
+    let restock = || catalog.post_json("/admin/stocks", r#"{"name":"BoarCo","action":"restock","quantity":5}"#);
+    // The fake leader accepts every change, until the catalog's next health check has shown it the version.
+    let refused = eventually("a change is refused", || async { Some(restock().await).filter(|it| it.status() != 200) });
+    let error = expect_error(refused.await, 503, "upgrading", &ApiError::upgrading().message).await;
+    assert_eq!(error["outcome"], "not_applied", "{error}");
+    catalog.stop().await;
+}
+
+#[tokio::test]
 async fn the_key_of_a_listing_change_may_be_in_the_header() {
     let cluster = Cluster::start().await;
     let directory = tempfile::tempdir().unwrap();

@@ -88,6 +88,7 @@ pub(crate) struct FakeLeader {
     pub(crate) responses: Mutex<VecDeque<Result<Submitted, ApiError>>>,
     /// Closes the link instead of responding to the next request with listing changes.
     pub(crate) hangs_up: AtomicBool,
+    pub(crate) cluster_version: Mutex<u8>,
     /// The catalog's latest connection and the replies that arrive on it.
     catalog: tokio::sync::Mutex<Option<(LinkSender<ReplicaToCatalog>, mpsc::Receiver<PublishReply>)>>,
 }
@@ -175,7 +176,7 @@ impl FakeLeader {
             is_stalled: false,
             no_space: false,
             quorum_ack_age_ms: Some(0),
-            cluster_version: bazaar_shop::version::NEWEST,
+            cluster_version: *self.cluster_version.lock(),
             voters: vec![ServiceAddress { id: 3, service: self.address.clone() }],
         }
     }
@@ -321,6 +322,7 @@ impl Cluster {
             listed: Mutex::default(),
             responses: Mutex::default(),
             hangs_up: AtomicBool::new(false),
+            cluster_version: Mutex::new(bazaar_shop::version::NEWEST),
             catalog: tokio::sync::Mutex::default(),
         });
         let routes =

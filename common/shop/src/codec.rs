@@ -11,13 +11,13 @@ pub const RECORD_VERSION: u8 = 1;
 /// A record decoding error. The caller must reject the message or stop, never fall back to a default.
 #[derive(Debug, thiserror::Error)]
 pub enum DecodeError {
-    #[error("corrupt record: no data")]
+    #[error("the record is empty")]
     Empty,
-    #[error("unsupported record version {found}; a newer release may have written it, so upgrade this one")]
+    #[error("the record has the unknown version {found}")]
     Version { found: u8 },
-    #[error("corrupt record: {0}")]
-    Corrupt(#[from] postcard::Error),
-    #[error("corrupt record: {0} unexpected bytes at its end")]
+    #[error("the record has an unknown format: {0}")]
+    Format(#[from] postcard::Error),
+    #[error("the record has {0} unexpected bytes at its end")]
     Trailing(usize),
 }
 

@@ -264,7 +264,7 @@ fn observed(outage: &Outage, wall: impl Fn(MonotonicTime) -> f64) -> ObservedOut
 fn forget_lost_logs(replicas: &mut [ReplicaState], overview: &Overview) {
     let cluster = overview.ready_leader().and(overview.cluster_id());
     for replica in replicas.iter_mut().filter(|replica| !replica.is_current) {
-        let is_lost = replica.is_empty() || replica.health.as_ref().is_ok_and(Health::is_corrupt);
+        let is_lost = replica.is_empty() || replica.health.as_ref().is_ok_and(Health::has_unusable_data);
         if replica.raft.take_if(|raft| is_lost || cluster.is_some_and(|id| *id != raft.cluster_id)).is_some() {
             replica.events.clear();
         }

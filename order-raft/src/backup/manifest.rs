@@ -13,6 +13,7 @@ pub(crate) fn describe(checkpoint: &SnapshotDir, cluster_id: &ClusterId, replica
     let db = StateDb::open_read_only(&checkpoint.path)?;
     let last_applied = db.position()?.last_applied.context("the checkpoint has no log position")?;
     let totals = db.totals()?;
+    let events = totals.orders + db.other_events()?;
     drop(db);
     Ok(Manifest {
         format: FORMAT,
@@ -21,7 +22,9 @@ pub(crate) fn describe(checkpoint: &SnapshotDir, cluster_id: &ClusterId, replica
         term: last_applied.leader_id.term,
         index: last_applied.index,
         orders: totals.orders,
+        events,
         digest: totals.digest.to_string(),
+        is_piped_recovery: false,
         taken_unix_s: SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs(),
         data_format: DATA_FORMAT,
         files: checkpoint.files().context("cannot read the checkpoint")?,
@@ -35,10 +38,11 @@ pub(super) fn check_format(manifest: &Manifest) -> Result<()> {
     Ok(())
 }
 
-/// Checks that the files match the manifest, including the digest over all orders.
+/// Checks that the files match the manifest, including the digest over all orders, and that this binary can use them.
 pub(super) fn check_content(unpacked: &SnapshotDir, manifest: &Manifest) -> Result<()> {
     check_format(manifest)?;
     let db = StateDb::open_read_only(&unpacked.path)?;
+    db.version()?;
     let Some(last_applied) = db.position()?.last_applied else { bail!("corrupt: it has no log position") };
     let term = last_applied.leader_id.term;
     let index = last_applied.index;

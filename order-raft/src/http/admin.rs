@@ -332,7 +332,7 @@ async fn members(State(replica): Shared) -> JsonResponse<Data<Members>> {
     JsonResponse(Data { data: replica.view.members() })
 }
 
-/// Add, promote or remove a member
+/// Add, promote or remove a member, or finalize an upgrade
 #[utoipa::path(
     post, path = "/admin/members", operation_id = "change_members", tag = "operations",
     request_body(
@@ -359,6 +359,7 @@ async fn change_members(
         MemberChange::Add { id, peers, .. } => requester.log(format_args!("add replica {id} at {peers:?}")),
         MemberChange::Promote { id } => requester.log(format_args!("promote replica {id}")),
         MemberChange::Remove { id } => requester.log(format_args!("remove replica {id}")),
+        MemberChange::Finalize {} => requester.log(format_args!("finalize the upgrade")),
         MemberChange::CheckStop { .. } => {}
     }
     Ok(JsonResponse(Data { data: replica.members.change_members(change).await? }))

@@ -9,7 +9,6 @@
 //! | [`catch_up`] | Records how this replica catches up after an absence. |
 //! | [`log_purge`] | Deletes log entries that a snapshot covers. |
 //! | [`sweeper`] | Ends expired holds. |
-//! | [`upgrade`] | Raises the cluster version after a rolling upgrade. |
 //! | [`indexer`] | Indexes new orders for searches. |
 //! | [`capacity`] | Watches the disk space. |
 //! | [`divergence`] | Compares this replica's orders with those of the other voters. |
@@ -35,4 +34,3 @@ pub(crate) mod repair;
 pub(crate) mod roles;
 pub(crate) mod scrub;
 pub(crate) mod sweeper;
-pub(crate) mod upgrade;

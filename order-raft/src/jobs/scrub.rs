@@ -106,7 +106,7 @@ mod tests {
         in_time(scrub(&replica.log, &replica.state, &replica.condition)).await;
         let corruption = replica.condition.old_log_corruption.get().expect("the corruption is recorded");
         assert!(
-            corruption.kind == FaultKind::Corrupt && corruption.message.contains(&format!("entry {last}")),
+            corruption.kind == FaultKind::Corrupt && corruption.message.contains(&format!("index {last}")),
             "{corruption}"
         );
     }

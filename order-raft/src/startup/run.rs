@@ -68,7 +68,7 @@ pub async fn run(
     // Only a switch stops the replica without a shutdown.
     if stop.is_cancelled() && !shutdown.is_cancelled() {
         tracing::warn!("restarting to set the data aside");
-        return Err(restart_now()).context("cannot restart; the restore continues at the next start");
+        return Err(restart_now("")).context("cannot restart; the restore continues at the next start");
     }
     result
 }
@@ -100,17 +100,27 @@ async fn run_until(
         listeners: &listeners,
         shutdown: &shutdown,
     };
-    let Some(stores) = open_stores(&corrupt, options, stopper).await? else { return Ok(()) };
+    if let Some(fault) = super::repair::fault_before_restart() {
+        return corrupt.wait_for_upgrade(&fault).await;
+    }
+    let stores = match open_stores(&corrupt, options, stopper).await {
+        Ok(Some(stores)) => stores,
+        Ok(None) => return Ok(()),
+        Err(error) => {
+            let fault = Fault::within(&error).filter(Fault::is_incompatible).ok_or(error)?;
+            return corrupt.wait_for_upgrade(&fault).await;
+        }
+    };
     // From here on Raft runs, so corruption cannot be repaired in place. `stopper` then saves the state and restarts
     // the server, which then repairs the corruption.
     let state = Arc::clone(&stores.state);
     stopper.protect(&state);
-    let stop_if_corrupt = |_: &anyhow::Error| stopper.stop_if_corrupt(&state);
+    let stop_if_unusable = |_: &anyhow::Error| stopper.stop_if_unusable(&state);
     // Stop the listeners first and the work behind them last, so that in-flight requests get their responses.
     let listen = CancellationToken::new();
     let work = CancellationToken::new();
     let (replica, mut tasks) =
-        start(config, data.path(), stores, &work, listeners.peers, &tls).await.inspect_err(stop_if_corrupt)?;
+        start(config, data.path(), stores, &work, listeners.peers, &tls).await.inspect_err(stop_if_unusable)?;
     tracing::info!(id = replica.view.id(), cluster = %replica.view.cluster_id(), "replica started");
     let serving = async {
         let service = service::routes(Arc::clone(&replica), &tls, listen.clone());
@@ -137,7 +147,7 @@ async fn run_until(
         // A replica without one of its tasks looks healthy but does nothing. Exit, so that another replica can lead.
         Some(ended) = tasks.jobs.join_next() => Err(anyhow::anyhow!("a background task stopped unexpectedly: {ended:?}")),
     };
-    let result = result.inspect_err(stop_if_corrupt);
+    let result = result.inspect_err(stop_if_unusable);
     work.cancel();
     while tasks.jobs.join_next().await.is_some() {}
     let stopped = replica.view.raft.shutdown().await.context("cannot stop Raft");

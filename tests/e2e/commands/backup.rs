@@ -209,7 +209,7 @@ async fn replicas_whose_logs_are_all_corrupt_restore_to_identical_states() -> Re
     }
     cluster.run_refused(&["restore", text(&file)?], 5, "add: --discard-orders test-cluster").await?;
     let said = cluster.run_bazaar("restore", &["restore", text(&file)?, "--discard-orders", "test-cluster"]).await?;
-    ensure!(said.contains("too corrupt to count"), "{said}");
+    ensure!(said.contains("cannot be counted"), "{said}");
     cluster.run_bazaar("basket", &["basket", "new", "buy", "S1", "1"]).await?;
     cluster.check_identical_state().await
 }
@@ -376,13 +376,32 @@ fn with_local_cluster(commands: &str) -> Result<()> {
 #[test]
 fn the_request_for_consent_compares_the_backup_with_the_cluster() -> Result<()> {
     with_local_cluster(
-        r#"bazaar buy GameStart 1 -n 3; bazaar backup b; bazaar buy GameStart 1 -n 2
+        r#"bazaar buy GameStart 1 -n 3; bazaar backup b; bazaar buy GameStart 1 -n 2; bazaar stocks close BoarCo
+        saved() { eval "$(sed -n 's/.*stop the clients, and save the output of: //p' said)" | grep -oP '"type": "\K(order|stock_changed)' | xargs; }
         refused "backup: *cluster $cluster, 3 orders, as of 2" bazaar restore b
         grep "replaces: cluster $cluster, 5 orders, the last at 2" said
-        [ $(eval "$(sed -n 's/.*stop the clients, and save the output of: //p' said)" | grep -o '"number"' | wc -l) = 2 ]
+        [ "$(saved)" = 'order order stock_changed' ]
         [ $(grep -c ANOTHER said) = 0 ]
+        # A rerun changes nothing, and offers the flag only with the present numbers.
+        bazaar restore b --discard-orders $cluster; bazaar buy GameStart 1 -n 4
+        bazaar restore b >report 2>said
+        [ $(grep -c discard-orders report) = 0 ]
+        grep -A 9 'replaces: cluster restored-.*, 7 orders' said | grep 'add: --discard-orders restored-'
+        [ "$(saved)" = 'order order order order' ]
         bazaar cluster reset --yes; bazaar cluster start
         refused 'ANOTHER cluster' bazaar restore b --discard-orders ''"#,
+    )
+}
+
+#[test]
+fn a_piped_recovery_does_not_replace_a_cluster_that_can_still_trade() -> Result<()> {
+    with_local_cluster(
+        r#"bazaar buy GameStart 1; bazaar cluster stop 1; cp -a data/replica-1 copy; bazaar cluster start
+        restore() { bazaar recover copy --to - | bazaar restore - --discard-orders $cluster; }
+        refused 'has a quorum, or more orders' restore
+        bazaar buy GameStart 1; bazaar check
+        for id in 2 3; do bazaar cluster kill $id; rm -r data/replica-$id; bazaar cluster restart $id; done
+        refused 'has a quorum, or more orders' restore"#,
     )
 }
 
@@ -417,6 +436,7 @@ fn backups_and_restores_leave_room_for_trades_and_refuse_a_mounted_log() -> Resu
           for command in "backup data/b" "backup data/all --keep 7" "recover was/replica-1 --to data/b" "restore b --discard-orders $cluster"; do
             refused "not enough free space" bazaar $command
           done
+          TMPDIR=data refused "set TMPDIR.*not enough free space" sh -c "bazaar recover was/replica-1 --to - >piped"
           bazaar buy GameStart 1; rm data/filler
           mount --bind data/replica-2/raft data/replica-2/raft
           refused "is a mount point" bazaar restore b --discard-orders $cluster

@@ -3,6 +3,7 @@
 
 mod corruption;
 mod lost;
+mod newer;
 mod several;
 mod table;
 mod writing;

@@ -214,7 +214,7 @@ async fn replicas_that_all_lose_their_logs_save_their_orders_before_they_stop() 
     for id in REPLICAS {
         // The first one to notice can start its repair before the others have stopped.
         let has_restarted = || async {
-            cluster.health(id).await.ok().filter(|health| health.is_corrupt() || health.corrupt_copies > 0)
+            cluster.health(id).await.ok().filter(|health| health.has_unusable_data() || health.corrupt_copies > 0)
         };
         wait_until("it has noticed its corruption", has_restarted).await?;
     }

@@ -179,7 +179,7 @@ impl Table {
         }
         // If the victim helps elect a leader that is missing orders, this trade reuses one of their numbers.
         let traded = wait_until("the cluster trades, or the victim reports its corruption", || async {
-            if cluster.health(VICTIM).await.is_ok_and(|health| health.is_corrupt()) {
+            if cluster.health(VICTIM).await.is_ok_and(|health| health.has_unusable_data()) {
                 return Some(None);
             }
             let (_, response) =

@@ -86,18 +86,28 @@ async fn upgrade(steps: &[Step]) -> Result<()> {
         }
         traffic.wait_trades_and_lookups().await.with_context(|| format!("after {step:?}"))?;
     }
-    wait_until("the cluster has the newest version", || async {
-        cluster.health(1).await.ok().filter(|health| health.cluster_version == health.binary_version)
-    })
-    .await?;
+    cluster.bin_dir = None;
+    cluster.wait_status("Healthy").await?;
+    ensure!(cluster.health(1).await?.cluster_version == old_version, "the version rose by itself");
+    for _ in 0..2 {
+        cluster.run_bazaar("finalize", &["finalize"]).await?;
+    }
+    let leader = cluster.health(cluster.leader().await?).await?;
+    ensure!(leader.cluster_version == leader.binary_version, "the upgrade is not final");
 
     // The old CLI inspects and checks the new cluster, and restores the old backup into it.
-    cluster.bin_dir = Some(previous);
+    cluster.bin_dir = Some(previous.clone());
     traffic.finish(&cluster).await?;
     for command in [&["status"][..], &["log"], &["orders"], &["buy", "S1", "1"]] {
         cluster.run_bazaar(command[0], command).await?;
     }
     cluster.restore(&backup).await?;
+    cluster.wait_all_ready().await?;
+    // That is the way back after finalizing: the old release runs again.
+    cluster.kill_all()?;
+    for name in [Replica(1), Replica(2), Replica(3), Catalog, Frontend(1), Frontend(2)] {
+        cluster.launch(name, false)?;
+    }
     cluster.wait_all_ready().await?;
     cluster.bin_dir = None;
     cluster.check(None).await.map(drop)
@@ -111,10 +121,9 @@ async fn replicas_first() -> Result<()> {
 
 #[tokio::test]
 #[cfg_attr(not(feature = "upgrade"), ignore = "needs scripts/check/upgrade")]
-async fn frontends_first_with_a_rollback_before_the_last_replica() -> Result<()> {
-    let early = [Frontend(1), Frontend(2), Catalog, Replica(3), Replica(2)];
-    upgrade(&[&early.map(Upgrade)[..], &early.map(RollBack), &early.map(Upgrade), &[Upgrade(Replica(1))]].concat())
-        .await
+async fn frontends_first_with_a_complete_rollback_after_a_snapshot() -> Result<()> {
+    let all = [Frontend(1), Frontend(2), Catalog, Replica(3), Replica(2), Replica(1)];
+    upgrade(&[&all.map(Upgrade)[..], &[Crash(3, 2)], &all.map(RollBack), &all.map(Upgrade)].concat()).await
 }
 
 #[tokio::test]

@@ -180,6 +180,8 @@ fn manifest(contents: &Contents, index: u64) -> Manifest {
         index,
         orders: 50,
         digest: "ab".repeat(32),
+        events: 0,
+        is_piped_recovery: false,
         taken_unix_s: 1_000_000_000,
         data_format: bazaar_order_raft::raft::data_dir::DATA_FORMAT,
         files: files.collect(),

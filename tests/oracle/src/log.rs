@@ -7,7 +7,7 @@ use bazaar_protocol::{
     api::{Data, Health},
     status::raft_view::EntryView,
 };
-use bazaar_shop::{Command, Operation, codec, version};
+use bazaar_shop::{Command, Operation, codec};
 use parking_lot::Mutex;
 use reqwest::Client;
 use serde::de::DeserializeOwned;
@@ -51,9 +51,10 @@ impl CommittedLog {
         for entry in self.0.lock().iter() {
             // Raft's own entries have no time.
             let Some(time) = entry.time else { continue };
+            let version = entry.version.context("an entry has no version")?;
             let decode = |item: &Value| operation(item.clone()).with_context(|| format!("cannot decode {item}"));
             let operations = entry.items.iter().map(decode).collect::<Result<_>>()?;
-            commands.push((entry.index, Command { version: version::NEWEST, time, operations }));
+            commands.push((entry.index, Command { version, time, operations }));
         }
         Ok(commands)
     }

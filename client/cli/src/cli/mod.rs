@@ -49,7 +49,7 @@ const GROUPS: [(&str, &str); 3] = [
     ("Trading", "stocks query buy sell basket return order orders account"),
     (
         "Operating",
-        "status cluster check log ready setup init members backup restore recover config certs tokens completions man",
+        "status cluster check log ready setup init members finalize backup restore recover config certs tokens completions man",
     ),
     ("Experimenting", "tour workload failover bench sweep"),
 ];
@@ -135,6 +135,9 @@ pub enum Command {
     Ready(ready::ReadyArgs),
     /// List, add, remove or replace cluster members.
     Members(members::MembersArgs),
+    /// Make an upgrade final, which turns on the new release's features.
+    #[command(after_help = members::FINALIZE_EXAMPLES)]
+    Finalize,
     /// Measure failover time under load, then verify all data.
     Failover(failover::FailoverArgs),
     /// Show a replica's Raft log.
@@ -335,6 +338,7 @@ async fn dispatch(context: Context, command: Command) -> Result<()> {
         Command::Init(args) => init::run(&context, args).await,
         Command::Ready(args) => ready::run(&context, args).await,
         Command::Members(args) => members::run(&context, args).await,
+        Command::Finalize => members::finalize(&context).await,
         Command::Failover(args) => failover::run(&context, args).await,
         Command::Log(args) => log::run(&context, args).await,
         Command::Backup(args) => backup::run(&context, args).await,

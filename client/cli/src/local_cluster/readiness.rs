@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use bazaar_protocol::{ErrorKind, api::Health, config::ClusterConfig};
+use bazaar_protocol::{ErrorKind, config::ClusterConfig};
 use tokio::time::{Instant, sleep};
 
 use super::{Listener, LocalCluster, Name, PAUSE, READY_TIMEOUT, did_not_start, servers::users_of};
@@ -79,7 +79,9 @@ impl LocalCluster {
         let overview = self.overview().await?;
         let is_awake = |name| self.controls(name) && !self.is_paused(name);
         let is_starting = overview.reports().iter().any(|it| it.health.is_err() && is_awake(Name::Replica(it.id)));
-        if is_starting || (waited < REPAIR_TIMEOUT && overview.healths().any(Health::is_corrupt)) {
+        if is_starting
+            || (waited < REPAIR_TIMEOUT && overview.healths().any(|it| it.has_unusable_data() && !it.outdated))
+        {
             return Ok(false);
         }
         Ok(overview.lacks_quorum()

@@ -270,6 +270,9 @@ pub struct EntryView {
     /// When the leader received the items.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time: Option<Timestamp>,
+    /// The cluster version that the leader wrote into the entry.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version: Option<u8>,
     #[serde(default)]
     #[schema(value_type = Vec<Object>, required)]
     pub items: Vec<Value>,

@@ -50,7 +50,7 @@ fn records_with_another_version_or_length_are_rejected() {
     bytes.push(0);
     assert!(matches!(decode::<Order>(&bytes), Err(DecodeError::Trailing(1))));
     bytes.truncate(bytes.len() - 2);
-    assert!(matches!(decode::<Order>(&bytes), Err(DecodeError::Corrupt(_))));
+    assert!(matches!(decode::<Order>(&bytes), Err(DecodeError::Format(_))));
     bytes[0] = RECORD_VERSION + 1;
     assert!(matches!(decode::<Order>(&bytes), Err(DecodeError::Version { .. })));
     assert!(matches!(decode::<Order>(&[]), Err(DecodeError::Empty)));

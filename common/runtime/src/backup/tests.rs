@@ -63,6 +63,8 @@ fn manifest_of(contents: &Contents) -> Manifest {
         index: 70,
         orders: 50,
         digest: "ab".into(),
+        events: 0,
+        is_piped_recovery: false,
         taken_unix_s: 1_000_000_000,
         data_format: 2,
         files: files.collect(),

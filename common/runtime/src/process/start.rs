@@ -44,6 +44,8 @@ use crate::{
     },
 };
 
+/// The environment variable that carries the note of [`restart_now`].
+const RESTART_NOTE: &str = "STOCK_BAZAAR_RESTART_NOTE";
 /// The Raft library logs harmless warnings, for example about each message to a replica that is down. With `debug`, the
 /// HTTP libraries would log every connection attempt, and bury our own lines. The last two libraries would log every failed
 /// export of traces.
@@ -269,7 +271,7 @@ where
         && error.is::<Replaced>()
     {
         tracing::warn!("{error}; restarting");
-        let failure = restart_now();
+        let failure = restart_now("");
         tracing::error!(%failure, "cannot restart");
     }
     end_process(if exit_code(result) == ExitCode::SUCCESS { 0 } else { 1 })
@@ -305,12 +307,19 @@ fn end_process(code: i32) -> ! {
 }
 
 /// Re-executes the binary with the same arguments and process id, from any thread. Returns only if that fails.
-pub fn restart_now() -> std::io::Error {
+///
+/// The new run finds `note` in [`restart_note`]. Unlike a file, a note needs no disk, and no later start sees it.
+pub fn restart_now(note: &str) -> std::io::Error {
     LOGS.flush();
     let mut arguments = std::env::args_os();
     // Run the binary under the name with which it was started. `current_exe` would point to a deleted file after an
     // upgrade.
-    Command::new(arguments.next().unwrap_or_default()).args(arguments).exec()
+    Command::new(arguments.next().unwrap_or_default()).args(arguments).env(RESTART_NOTE, note).exec()
+}
+
+/// What this process passed to [`restart_now`] before its restart, unless that was empty.
+pub fn restart_note() -> Option<String> {
+    std::env::var(RESTART_NOTE).ok().filter(|note| !note.is_empty())
 }
 
 /// Aggregates histogram samples, which would otherwise accumulate in memory until the next `GET /metrics`.

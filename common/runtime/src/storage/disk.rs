@@ -117,6 +117,10 @@ impl Space {
     }
 }
 
+/// The version of the table files that every RocksDB writes. A newer library raises its default, and the previous
+/// release could then not read the files after a rollback. For the same reason, each database names its checksum and its
+/// compression.
+pub const TABLE_FORMAT: i32 = 6;
 /// How many of its own diagnostic files (`LOG`) each RocksDB keeps.
 pub const INFO_LOGS_KEPT: usize = 2;
 /// RocksDB rotates its diagnostic log at this size. By default, it does so only when it is opened.

@@ -1,6 +1,6 @@
 //! A shop that keeps everything in memory, for examples and experiments. A replica uses RocksDB instead.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 
 use serde::de::DeserializeOwned;
 
@@ -45,7 +45,8 @@ impl MemoryShop {
 pub struct MemoryStore {
     orders: HashMap<u64, Vec<u8>>,
     outcomes: HashMap<StoredKey, StoredOutcome>,
-    rows: HashMap<Vec<u8>, Vec<u8>>,
+    /// The encoded records under the keys of [`super::rows`].
+    pub rows: BTreeMap<Vec<u8>, Vec<u8>>,
 }
 
 impl Store for MemoryStore {

@@ -571,7 +571,7 @@ mod tests {
         for text in ["\u{1f}k", "a b\u{1f}k", "till-1\u{1f}", "till-1\u{1f}k\u{1f}k", "a\u{1e}k"] {
             // postcard keeps no message, only that the value itself was rejected.
             let error = codec::decode::<IdempotencyKey>(&codec::encode(&text)).unwrap_err();
-            assert!(matches!(error, codec::DecodeError::Corrupt(postcard::Error::SerdeDeCustom)), "{text:?}: {error}");
+            assert!(matches!(error, codec::DecodeError::Format(postcard::Error::SerdeDeCustom)), "{text:?}: {error}");
         }
     }
 

@@ -117,6 +117,6 @@ mod tests {
         assert!(states[0] == BasketState::Held && states[1] != states[2] && states[1] == states[3]);
 
         assert_eq!(codec::decode::<BasketState>(&codec::encode(&3_u32)).unwrap(), BasketState::Expired);
-        assert!(matches!(codec::decode::<BasketState>(&codec::encode(&4_u32)), Err(codec::DecodeError::Corrupt(_))));
+        assert!(matches!(codec::decode::<BasketState>(&codec::encode(&4_u32)), Err(codec::DecodeError::Format(_))));
     }
 }

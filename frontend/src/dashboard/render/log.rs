@@ -252,7 +252,8 @@ mod tests {
     fn an_entry_shows_its_first_items_and_the_number_of_others() {
         let trade = |number| json!({ "key": "secret", "text": format!("buy {number} <b>") });
         let items = (1..=23).map(trade).collect();
-        let entry = EntryView { index: 5, term: 7, committed: true, kind: "trades".into(), time: None, items };
+        let entry =
+            EntryView { index: 5, term: 7, committed: true, kind: "trades".into(), time: None, version: None, items };
         let html = entry_page(3, 5, Ok(&entry)).into_string();
         assert!(html.contains("buy 20 &lt;b&gt;") && !html.contains("buy 21") && html.contains("and 3 more"), "{html}");
         let failed = entry_page(3, 5, Err(&"timeout".to_owned())).into_string();

@@ -100,7 +100,7 @@ impl Disks {
 
     fn recover(&self, directories: &[&PathBuf]) -> Result<Recovered> {
         let _ = fs::remove_file(self.path("new"));
-        let recovered = recover(&directories.iter().copied().cloned().collect::<Vec<_>>(), &self.path("new"));
+        let recovered = recover(&directories.iter().copied().cloned().collect::<Vec<_>>(), &self.path("new"), false);
         assert!(!self.path("new.partial").exists());
         recovered
     }
@@ -166,9 +166,9 @@ fn one_survivor_gives_its_whole_log_and_stays_untouched() {
     let recovered = disks.recovers(&[&survivor], &log);
     assert_eq!((recovered.complete, recovered.unread_voters), (false, [1, 3].into()));
     assert_eq!((recovered.committed_orders, recovered.orders, recovered.lost_through), (3, 8, None));
-    let error = recover(slice::from_ref(&survivor), &survivor.join("new")).unwrap_err().to_string();
+    let error = recover(slice::from_ref(&survivor), &survivor.join("new"), false).unwrap_err().to_string();
     assert!(error.ends_with("is inside a directory to recover from; choose another file"), "{error}");
-    let error = recover(slice::from_ref(&survivor), &disks.path("new")).unwrap_err().to_string();
+    let error = recover(slice::from_ref(&survivor), &disks.path("new"), false).unwrap_err().to_string();
     assert!(error.ends_with("already exists; choose another file"), "{error}");
     assert!(files(&survivor) == before);
 }

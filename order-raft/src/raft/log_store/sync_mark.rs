@@ -28,7 +28,12 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::{database::corrupt, file_watch::FileWatch, flusher::Fatal};
-use crate::raft::{data_dir::SYNC_MARK_FILE, fault::Fault, formats, types::LogId};
+use crate::raft::{
+    data_dir::SYNC_MARK_FILE,
+    fault::{Fault, FaultKind},
+    formats,
+    types::LogId,
+};
 
 /// The file is overwritten in place. It is smaller than a sector, so that a power failure cannot tear it.
 const FILE_BYTES: usize = 64;
@@ -55,6 +60,10 @@ impl SyncMark {
         match fs::read(&path) {
             Ok(bytes) => match Self::decode(&bytes) {
                 Some(mark) => Ok(Some(mark)),
+                None if bytes.len() == FILE_BYTES && bytes.starts_with(&checksum_of(&bytes)) => {
+                    let why = format_args!("{} has an unknown format", path.display());
+                    Err(Fault::new(FaultKind::Incompatible, why).into())
+                }
                 None => Err(corrupt(log, &format!("{} has an invalid checksum", path.display()))),
             },
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -86,10 +95,11 @@ impl SyncMark {
     fn encode(&self) -> [u8; FILE_BYTES] {
         let record = codec::encode(self);
         let mut bytes = [0; FILE_BYTES];
-        let (checksum, rest) = bytes.split_at_mut(CHECKSUM_BYTES);
+        let rest = &mut bytes[CHECKSUM_BYTES..];
         rest[0] = u8::try_from(record.len()).expect("three integers are short");
         rest[1..=record.len()].copy_from_slice(&record);
-        checksum.copy_from_slice(&crc32fast::hash(rest).to_le_bytes());
+        let checksum = checksum_of(&bytes);
+        bytes[..CHECKSUM_BYTES].copy_from_slice(&checksum);
         bytes
     }
 
@@ -100,6 +110,11 @@ impl SyncMark {
         // Re-encoding verifies the checksum, length and padding in one step.
         if mark.encode() == bytes { Some(mark) } else { None }
     }
+}
+
+/// The checksum with which a `file` with this content must start.
+fn checksum_of(file: &[u8]) -> [u8; CHECKSUM_BYTES] {
+    crc32fast::hash(&file[CHECKSUM_BYTES..]).to_le_bytes()
 }
 
 /// The open sync mark file, with a thread that syncs it in the background. Dropping it stops that thread.

@@ -350,6 +350,7 @@ fn the_state_of_a_newer_cluster_version_is_refused_but_not_taken_for_corrupt() {
     apply(&state, 1, &listed());
     state.inner.write().state.version = version::NEWEST + 1;
     drop(state);
-    let error = ReplicatedState::open(directory.path()).unwrap_err().to_string();
-    assert!(error.ends_with("upgrade it"), "{error}");
+    let error = ReplicatedState::open(directory.path()).unwrap_err();
+    let fault = crate::raft::fault::Fault::within(&error);
+    assert!(fault.as_ref().is_some_and(|fault| fault.is_incompatible()), "{fault:?}");
 }

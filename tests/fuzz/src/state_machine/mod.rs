@@ -67,6 +67,14 @@ pub(crate) fn state_database(bytes: &[u8]) -> bool {
     !run::<Stored>(bytes).orders.is_empty()
 }
 
+/// The commands of a generated run with baskets.
+#[cfg(test)]
+pub(crate) fn generated_commands(seed: u32) -> Vec<bazaar_shop::Command> {
+    let plan = Plan::read(&mut Unstructured::new(&plan::shop_seed(seed))).expect("any bytes make a plan");
+    let command = |step| if let Step::Entry(Payload::Command(command)) = step { Some(command) } else { None };
+    plan.steps.into_iter().filter_map(command).collect()
+}
+
 fn run<R: Replica>(bytes: &[u8]) -> Model {
     let Ok(plan) = Plan::read(&mut Unstructured::new(bytes)) else { return Model::default() };
     let mut pair = Pair::<R>::new();

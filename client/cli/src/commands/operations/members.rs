@@ -1,17 +1,19 @@
-//! `bazaar members`: lists and changes the cluster membership.
+//! `bazaar members` lists and changes the cluster membership, and `bazaar finalize` ends an upgrade of the members.
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 use bazaar_protocol::{
     ClusterId, ErrorKind, ReplicaId,
     api::{Health, MemberChange, MemberView, Members, Role, restore::SwitchRequest},
     config::{ClusterConfig, ReplicaConfig},
+    status::health::ClusterState,
 };
 use clap::{Args, Subcommand};
 use futures::future::join_all;
 use serde::Serialize;
 
+use super::status;
 use crate::{
     api::{
         OUTAGE_TIMEOUT,
@@ -34,7 +36,7 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3_600);
 /// The command gives up if a new member cannot make progress for this long, for example because it is down.
 const BLOCKED_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a replica that is to be replaced may take to start.
+/// How long a process that the operator has just started may take to respond.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(100);
 /// Interval between progress messages.
@@ -49,6 +51,15 @@ Examples:
   bazaar members add 4
   bazaar members replace 3
   bazaar members transfer 2";
+
+/// The end of `bazaar finalize --help`.
+pub const FINALIZE_EXAMPLES: &str = "\
+Examples:
+  bazaar finalize
+
+Until then, the cluster behaves like the previous release, and you can install that again without losing an order. \
+Afterwards, you can go back only by restoring a backup from before, so take one first. The command refuses unless the \
+cluster is healthy and all its processes run the new release. It is safe to repeat.";
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
@@ -186,6 +197,32 @@ pub async fn run(context: &Context, args: MembersArgs) -> Result<()> {
         }
     };
     print(Changed { done, steps: Vec::new(), members });
+    Ok(())
+}
+
+/// Runs `bazaar finalize`. The leader checks the releases of all processes that it is connected to. This command adds
+/// that the cluster must be healthy, because a new frontend or catalog that does not start is a reason to go back.
+pub async fn finalize(context: &Context) -> Result<()> {
+    let cluster = Cluster::new(context)?;
+    context.printer.wait_for("the replicas to respond", cluster.list()).await?;
+    context.must_match_url().await?;
+    let before = cluster.ask_leader(Replica::health).await?;
+    let started = Instant::now();
+    while before.binary_version > before.cluster_version
+        && let status = status::of_selected(context, &[]).await?
+        && status.state != ClusterState::Healthy
+    {
+        // The last process may have only just restarted.
+        let why = format!("cannot finalize the upgrade unless the cluster is healthy. {}", status.summary);
+        ensure!(started.elapsed() < START_TIMEOUT, CliError::new(Exit::Refused, why));
+        tokio::time::sleep(PAUSE).await;
+    }
+    let members = cluster.change(&MemberChange::Finalize {}).await?;
+    let done = match cluster.ask_leader(Replica::health).await?.cluster_version {
+        version if version > before.cluster_version => format!("finalized the upgrade to cluster version {version}"),
+        version => format!("the cluster has version {version}, the newest that its servers support; nothing changed"),
+    };
+    context.printer.print(&Changed { done, steps: Vec::new(), members });
     Ok(())
 }
 

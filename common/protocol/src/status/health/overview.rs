@@ -106,6 +106,11 @@ impl Overview {
         newest.filter(|leader| leader.accepts_trades() || members().all(|other| other.term <= leader.term))
     }
 
+    /// Whether all replicas run a release that supports a newer version than the cluster has.
+    pub fn awaits_finalizing(&self) -> bool {
+        self.leader().is_some_and(|leader| self.healths().all(|it| it.binary_version > leader.cluster_version))
+    }
+
     /// The [leader](Self::leader), if it accepts trades.
     pub fn ready_leader(&self) -> Option<&Health> {
         self.leader().filter(|leader| leader.accepts_trades())

@@ -22,6 +22,8 @@ pub enum NextStep {
     Restart(Process),
     /// Start these processes.
     Start(Vec<Process>),
+    /// Install the newer release that has written this replica's data.
+    Upgrade(ReplicaId),
     /// Create the cluster, because all data directories are empty.
     Init,
     /// Restore the previous cluster's data, or abandon that cluster.
@@ -52,6 +54,8 @@ pub enum NextStep {
     Transfer(ReplicaId),
     /// Check this frontend and its network.
     CheckFrontend(Process),
+    /// Make an upgrade final. Nothing is wrong until then.
+    Finalize,
 }
 
 /// Returns the steps for a cluster with this `blocker` and `better_leader`, as the diagnosis has found them.
@@ -89,12 +93,15 @@ pub(super) fn next_steps(
         }
         _ => {}
     }
+    if blocker.is_none() && steps.is_empty() && overview.awaits_finalizing() {
+        steps.push(NextStep::Finalize);
+    }
     steps.sort();
     steps.dedup();
     steps
 }
 
-/// Returns the steps for the processes that do not respond or are isolated. Absent replicas count only if they vote.
+/// Returns the steps for the processes that are absent, isolated or outdated. Absent replicas count only if they vote.
 fn bring_back(overview: &Overview, catalog: Option<&CatalogProblem>, frontends: &[FrontendReport]) -> Vec<NextStep> {
     let mut absent: Vec<(Process, &Absence)> =
         overview.voters().iter().filter_map(|&id| Some((Process::Replica(id), overview.absence(id)?))).collect();
@@ -104,6 +111,7 @@ fn bring_back(overview: &Overview, catalog: Option<&CatalogProblem>, frontends: 
     absent
         .extend(frontends.iter().filter_map(|it| Some((Process::Frontend(it.address.clone()), it.absence.as_ref()?))));
     let mut steps: Vec<_> = overview.healths().filter(|it| it.isolated).map(|it| NextStep::Heal(it.id)).collect();
+    steps.extend(overview.healths().filter(|it| it.outdated).map(|it| NextStep::Upgrade(it.id)));
     let mut stopped = Vec::new();
     for (process, why) in absent {
         match why {
@@ -134,7 +142,8 @@ fn for_non_voter(health: &Health, overview: &Overview) -> Option<NextStep> {
     let id = health.id;
     match health.role {
         Role::Leader | Role::Follower | Role::Candidate => None,
-        _ if health.is_corrupt() => Some(NextStep::ReplaceCorrupt(id)),
+        _ if health.outdated => None,
+        _ if health.has_unusable_data() => Some(NextStep::ReplaceCorrupt(id)),
         _ if overview.voters().contains(&id) => Some(NextStep::Replace(id)),
         _ => Some(NextStep::Add(id)),
     }
@@ -158,6 +167,12 @@ impl NextStep {
             Self::Heal(id) => format!("reconnect {}", replica(id)),
             Self::Restart(process) => format!("check the network to {}, or restart it", name(process)),
             Self::Start(processes) => format!("start {}", processes.iter().map(name).collect::<Vec<_>>().join(", ")),
+            Self::Upgrade(id) => {
+                format!("upgrade {} again, or read \"Go back\" in docs/guides/operations.md", replica(id))
+            }
+            Self::Finalize => {
+                "you can still go back to the previous release; if you keep the new one, finalize the upgrade".into()
+            }
             Self::Init => "check that the replicas' disks are mounted; if the cluster is new, create it".into(),
             Self::FindLostCluster => LOST_CLUSTER_HINT.into(),
             Self::FinishRestore => FINISH_RESTORE.into(),

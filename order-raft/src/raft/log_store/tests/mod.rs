@@ -404,6 +404,6 @@ fn only_a_log_that_never_had_a_sync_mark_opens_without_one() {
 impl LogStore {
     /// Makes the stored entry with this index unreadable.
     pub(crate) fn corrupt(&self, index: u64) {
-        self.db.put_raw(index, &[]);
+        self.db.put_raw(index, &bazaar_shop::codec::encode(&crate::raft::formats::Plain(blank(1, index + 1))));
     }
 }

@@ -117,13 +117,15 @@ fn missing(recovered: &Recovered) -> String {
 /// Runs `bazaar recover`. Fails after printing its report if log entries are known to be lost.
 pub async fn run(context: &Context, args: RecoverArgs) -> Result<()> {
     let RecoverArgs { directories, to } = args;
+    let is_piped = to == Path::new(STANDARD_STREAM);
     let recover_into = async |file: &Path| {
-        let mut job = vec!["recover".into(), "--".into(), file.into()];
-        job.extend(directories.iter().map(Into::into));
+        let mut job = vec!["recover".into()];
+        job.extend(is_piped.then(|| "--piped".into()));
+        job.extend(["--".into(), file.into()].into_iter().chain(directories.iter().map(Into::into)));
         let recovered = context.printer.wait_for("the recovery", run_job(&job)).await?;
         anyhow::Ok(RecoverReport { file: to.clone(), recovered })
     };
-    if to != Path::new(STANDARD_STREAM) {
+    if !is_piped {
         let report = recover_into(&to).await?;
         context.printer.print(&report);
         return must_have_no_gap(&report.recovered, "restore it only if no other directory or backup has more");
@@ -135,7 +137,10 @@ pub async fn run(context: &Context, args: RecoverArgs) -> Result<()> {
     let scratch = scratch.with_context(|| format!("cannot write to {}; set TMPDIR", parent.display()))?;
     interruptible(async {
         let file = scratch.path().join("backup");
-        let report = recover_into(&file).await?;
+        let report = recover_into(&file).await.map_err(|error| {
+            let is_about_scratch = format!("{error:#}").contains(&*file.to_string_lossy());
+            if is_about_scratch { error.context("cannot use the temporary directory (set TMPDIR)") } else { error }
+        })?;
         print_note(&context.printer.line(&report, || report.to_text(false)));
         must_have_no_gap(&report.recovered, "nothing was written; to restore it anyway, write it to a file first")?;
         let backup = BufReader::new(File::open(file)?);

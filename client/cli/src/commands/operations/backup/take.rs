@@ -297,6 +297,8 @@ mod tests {
             index: 3,
             orders: 4,
             digest: "ab".into(),
+            events: 0,
+            is_piped_recovery: false,
             taken_unix_s: 5,
             data_format: 6,
             files: Vec::new(),

@@ -24,7 +24,7 @@ pub type OrderCounts = Vec<(ReplicaId, Result<u64>)>;
 pub async fn order_counts(replicas: &[Replica]) -> OrderCounts {
     let counts = replicas.iter().map(async |replica| {
         let count = match replica.health().await {
-            Ok(health) if health.is_corrupt() => Err(anyhow!("corrupt; see 'bazaar status'")),
+            Ok(health) if health.has_unusable_data() => Err(anyhow!("{}; see 'bazaar status'", health.role_name())),
             Ok(health) => Ok(health.orders),
             Err(failure) => Err(failure.into()),
         };

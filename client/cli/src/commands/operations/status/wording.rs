@@ -41,6 +41,7 @@ pub(super) fn advice(step: &NextStep, survey: &Survey, local: Option<&LocalClust
         NextStep::ReplaceCorrupt(_) => return format!("{what}; see: {}", hint::help("members replace")),
         NextStep::Add(id) => hint::command(format!("members add {id}")).to_string(),
         NextStep::Transfer(id) => hint::command(format!("members transfer {id}")).to_string(),
+        NextStep::Finalize => hint::command("finalize").to_string(),
         NextStep::Recover => hint::help("recover").to_string(),
         _ => return what,
     };
@@ -58,7 +59,7 @@ pub(super) async fn fault(
     let id = replica.id;
     // Check the version first, because an older release can be the reason why the leader does not reach the replica.
     if survey.overview.healths().any(|other| other.binary_version > health.binary_version) {
-        return Some(format!("replica {id} runs an older release than the others; upgrade it"));
+        return Some(format!("replica {id} runs an older release than the others"));
     }
     // Report no fault for an isolated replica. The cluster summary already mentions the isolation, and the
     // replica's other problems follow from that.
@@ -67,7 +68,7 @@ pub(super) async fn fault(
     }
     // Prefer the leader's description of the problem, unless the replica is corrupt. In that case the leader knows only
     // that the replica does not respond, so the replica itself is asked below.
-    if !health.is_corrupt()
+    if !health.has_unusable_data()
         && let Some(problem) = survey.member(replica.id).and_then(|member| member.problem.clone())
     {
         return Some(problem);
@@ -80,7 +81,7 @@ pub(super) async fn fault(
     // Without a quorum no replica is ready, and the cluster summary gives the cause. So report only a
     // corrupt replica in that case.
     let lacks_quorum = matches!(blocker, Some(Blocker::Quorum | Blocker::Stalled | Blocker::LostCluster));
-    if health.ready || health.has_no_data() || (lacks_quorum && !health.is_corrupt()) {
+    if health.ready || health.has_no_data() || (lacks_quorum && !health.has_unusable_data()) {
         return None;
     }
     Some(format!("replica {id} is not ready: {}", replica.ready().await.err()?))

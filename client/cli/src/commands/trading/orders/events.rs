@@ -9,7 +9,7 @@ use bazaar_shop::feed::{EventType, UnitChange};
 use serde::Serialize;
 use stock_bazaar::{Bazaar, types::EventFilter};
 
-use super::{LIMIT_DEFAULT, OrdersArgs};
+use super::OrdersArgs;
 use crate::{
     api::frontend::explained,
     context::Context,
@@ -19,23 +19,26 @@ use crate::{
 /// An event summary lists at most this many stocks. One hold can involve thousands.
 const CHANGES_SHOWN_MAX: usize = 3;
 
+/// A list without a limit is printed in reports of this many events, so that it need not fit into memory.
+const REPORT_EVENTS_MAX: u64 = 100_000;
+
 /// The report of `bazaar orders --events`.
 #[derive(Serialize)]
 struct EventsReport {
     events: Vec<EventView>,
-    /// The `--after` value for the next page, or `None` if the list is complete.
+    /// The `--after` value for the next page, or `None` if the command prints the whole list.
     next_after: Option<u64>,
     cluster_id: Option<ClusterId>,
 }
 
-/// Reads the events that match `args`, page by page up to the limit, and prints them as a table.
+/// Reads the events that match `args`, up to the limit if there is one, and prints them.
 pub(super) async fn list(
     context: &Context,
     frontend: &Bazaar,
     args: &OrdersArgs,
     cluster_id: Option<ClusterId>,
 ) -> Result<()> {
-    let limit = args.limit.unwrap_or(LIMIT_DEFAULT) as usize;
+    let limit = args.limit.unwrap_or(REPORT_EVENTS_MAX) as usize;
     let after = args.after.as_ref().map(|after| after.number);
     let mut pages = frontend.list_events(&EventFilter {
         name: args.stock,
@@ -43,9 +46,15 @@ pub(super) async fn list(
         after,
         since: args.since,
     });
-    let events = context.wait_for(pages.take(limit)).await.map_err(|failure| explained(&context.frontend, &failure))?;
-    context.printer.print(&EventsReport { events, next_after: pages.cursor(), cluster_id });
-    Ok(())
+    loop {
+        let events = context.wait_for(pages.take(limit)).await;
+        let events = events.map_err(|failure| explained(&context.frontend, &failure))?;
+        let next_after = pages.cursor().filter(|_| args.limit.is_some());
+        context.printer.print(&EventsReport { events, next_after, cluster_id: cluster_id.clone() });
+        if args.limit.is_some() || pages.cursor().is_none() {
+            return Ok(());
+        }
+    }
 }
 
 impl Report for EventsReport {

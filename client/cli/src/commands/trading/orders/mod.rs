@@ -70,7 +70,7 @@ pub struct OrdersArgs {
     /// Show orders after this NUMBER or NUMBER@CLUSTER [default: the newest orders, or with --follow only new ones].
     #[arg(long, value_name = "CURSOR", allow_negative_numbers = true)]
     pub after: Option<ClusterNumber>,
-    /// Maximum number of orders [default: 20, or unlimited with --follow].
+    /// Maximum number of orders [default: 20, or unlimited with --follow or --events].
     #[arg(long, value_name = "ORDERS", value_parser = clap::value_parser!(u64).range(1..=ORDERS_MAX))]
     pub limit: Option<u64>,
     /// Show only orders of this stock.
@@ -82,7 +82,8 @@ pub struct OrdersArgs {
     /// Keep showing new orders until Ctrl-C.
     #[arg(long, short)]
     pub follow: bool,
-    /// Show all events, including holds and stock changes. Events are numbered separately and listed from the first.
+    /// Show all events, including holds and stock changes. Events are numbered separately and listed from the first,
+    /// in one table or JSON document per 100,000.
     #[arg(long)]
     pub events: bool,
     /// Start with the first event at this time, such as 2026-03-01T09:30:00Z.

@@ -27,6 +27,10 @@ pub(super) struct Seen {
     pub(super) view: RestoreView,
     /// The voters of its cluster, if it runs Raft.
     pub(super) voters: Vec<ReplicaId>,
+    /// How many orders it has applied.
+    pub(super) orders: u64,
+    /// Whether a newer release has written its data.
+    pub(super) is_outdated: bool,
     /// Another cluster that the catalog or a frontend expects at its address.
     pub(super) expected_cluster: Option<ClusterId>,
 }
@@ -92,11 +96,23 @@ pub(super) fn choose(
     Ok(Course { resumed: resumed.cloned(), targets: targets.iter().map(|it| it.view.id).collect() })
 }
 
+/// Whether a recovery with this many `orders` of the cluster `origin` may lack some that its replicas have acknowledged,
+/// or will acknowledge before they switch. That is so if one has more already, or if they still have a quorum.
+pub(super) fn is_overtaken(seen: &[Seen], origin: &ClusterId, orders: u64) -> bool {
+    let members = || seen.iter().filter(|it| it.view.cluster_id.as_ref() == Some(origin));
+    let running = |voters: &[ReplicaId]| {
+        members().filter(|it| it.voters.contains(&it.view.id) && voters.contains(&it.view.id)).count()
+    };
+    members().any(|it| it.orders > orders || running(&it.voters) > it.voters.len() / 2)
+}
+
 /// The plan of an earlier run with this backup, if it has or can get a majority. Its cluster may have taken trades
 /// since, so a rerun must keep it, unless the operator names it to restore the same backup again.
 fn resumable<'a>(seen: &'a [Seen], quorum: usize, backup: &str, consent: &[ClusterId]) -> Option<&'a RestorePlan> {
     let plans = seen.iter().filter_map(|it| it.view.switched.as_ref()?.plan.as_ref());
-    let mut plans = plans.filter(|plan| plan.backup == backup && !consent.contains(&plan.cluster_id));
+    let plans = plans.filter(|plan| plan.backup == backup && !consent.contains(&plan.cluster_id));
+    // A cluster that was upgraded since will not come back with this release, so the operator means a new restore.
+    let mut plans = plans.filter(|plan| !seen.iter().any(|it| it.is_outdated && it.is_in(plan)));
     // Two plans can never both have a majority, but they can both be able to get one. Either will do then.
     plans.find(|plan| seen.iter().filter(|it| it.is_in(plan) || can_join(it, plan)).count() >= quorum)
 }
@@ -169,12 +185,12 @@ mod tests {
 
     fn empty(id: ReplicaId) -> Seen {
         let view = RestoreView { id, cluster_id: None, upload: None, switched: None };
-        Seen { view, voters: Vec::new(), expected_cluster: None }
+        Seen { view, voters: Vec::new(), orders: 0, is_outdated: false, expected_cluster: None }
     }
 
     fn member(id: ReplicaId, cluster: &str) -> Seen {
         let view = RestoreView { cluster_id: Some(cluster.parse().unwrap()), ..empty(id).view };
-        Seen { view, voters: vec![1, 2, 3], expected_cluster: None }
+        Seen { view, voters: vec![1, 2, 3], orders: 0, is_outdated: false, expected_cluster: None }
     }
 
     fn old(id: ReplicaId) -> Seen {
@@ -209,6 +225,7 @@ mod tests {
         let needs = |ids: &[&str]| Err(Refusal::NoConsent(ids.iter().map(|id| id.parse().unwrap()).collect()));
         let expecting = |id| Seen { expected_cluster: Some("new".parse().unwrap()), ..empty(id) };
         let of_five = |id| Seen { voters: vec![1, 2, 3, 4, 5], ..old(id) };
+        let outdated = |id| Seen { is_outdated: true, ..switched(id) };
         let alone = Seen { voters: vec![1], ..old(2) };
         let without_3 = |id| Seen { voters: vec![1, 2], ..old(id) };
         let [one, two] = [1, 2].map(old).map(uploaded);
@@ -236,6 +253,7 @@ mod tests {
             ("an unused upload", vec![uploaded(member(1, "new")), switched(2), switched(3)], "b", "old", resume(&[])),
             ("a returning host", vec![old(1), switched(2), switched(3)], "b", "old", resume(&[])),
             ("the same backup on purpose", vec![switched(1), switched(2)], "b", "new", fresh(&[2, 1])),
+            ("going back a second time", vec![outdated(1), outdated(2)], "b", "old", needs(&["new"])),
             ("another backup", vec![one, two, switched(3)], "c", "old", needs(&["new"])),
             ("a plan that lost its uploads", vec![old(1), old(2), switched(3)], "b", "old", needs(&["new"])),
             ("that plan, abandoned", vec![old(1), old(2), switched(3)], "b", "old new", fresh(&[3, 2, 1])),
@@ -244,6 +262,23 @@ mod tests {
         ] {
             let consent: Vec<ClusterId> = consent.split_whitespace().map(|id| id.parse().unwrap()).collect();
             assert_eq!(choose(&[1, 2, 3], &seen, backup, &consent), expected, "{what}");
+        }
+    }
+
+    #[test]
+    fn a_recovery_is_overtaken_by_a_quorum_or_by_later_orders() {
+        let with = |orders, id| Seen { orders, ..old(id) };
+        let corrupt = |id| Seen { voters: Vec::new(), ..old(id) };
+        let of_five = |id| Seen { voters: vec![1, 2, 3, 4, 5], ..old(id) };
+        for (what, seen, expected) in [
+            ("one survivor", vec![with(7, 1), empty(2), empty(3)], false),
+            ("it has traded since the copy", vec![with(8, 1), empty(2), empty(3)], true),
+            ("a second one is back", vec![with(7, 1), with(5, 2), empty(3)], true),
+            ("the others are corrupt", vec![with(7, 1), corrupt(2), corrupt(3)], false),
+            ("two of five", vec![of_five(1), of_five(2), empty(3)], false),
+            ("an undo", vec![switched(1), switched(2), with(7, 3)], false),
+        ] {
+            assert_eq!(is_overtaken(&seen, &"old".parse().unwrap(), 7), expected, "{what}");
         }
     }
 

@@ -93,7 +93,7 @@ impl OldCluster {
                 counted(*not_in_backup, "order"),
                 if *is_exact { "" } else { "; its other replicas may have had more" },
             ),
-            None => format!("set aside the orders of cluster {cluster_id}, which are too corrupt to count:"),
+            None => format!("set aside the orders of cluster {cluster_id}, which cannot be counted:"),
         };
         for (id, directory) in directories {
             let mark = if Some(*id) == *newest_replica { " (newest)" } else { "" };
@@ -109,12 +109,10 @@ impl Report for RestoreReport {
         let mut lines = vec![if *changed {
             format!("restored {} of cluster {from_cluster_id} as cluster {cluster_id}", counted(*orders, "order"))
         } else {
-            format!(
-                "cluster {cluster_id} was already restored from this backup; nothing changed\n\
-                 to discard its orders and restore the backup again, add: --discard-orders {cluster_id}"
-            )
+            format!("cluster {cluster_id} was already restored from this backup; nothing changed")
         }];
-        lines.extend(set_aside.iter().map(OldCluster::to_text));
+        let when = if *changed { "" } else { "that earlier restore " };
+        lines.extend(set_aside.iter().map(|old| format!("{when}{}", old.to_text())));
         for (id, cluster) in outsiders {
             lines.push(match cluster {
                 Some(old) => {

@@ -47,7 +47,7 @@ pub(super) struct Backup {
 /// The bytes of a backup.
 pub(super) struct Content {
     chunks: mpsc::Receiver<io::Result<Bytes>>,
-    is_pipe: bool,
+    pub(super) is_pipe: bool,
 }
 
 impl Content {
