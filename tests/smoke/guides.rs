@@ -20,7 +20,7 @@ record() {
   echo "$call" >>calls
   [ "$call" != "$failing" ] && echo output
 }
-for name in bazaar bin/bazaar bundles/deploy sudo sh ssh docker kubectl tar cp mkdir mv rm; do eval "$name() { record $name \"\$@\"; }"; done
+for name in bazaar bin/bazaar scripts/cluster bundles/deploy sudo sh ssh docker kubectl tar cp mkdir mv rm; do eval "$name() { record $name \"\$@\"; }"; done
 sed() { [ "$1" != -i ] || record sed "$@"; }
 for name in cat cd curl date head jq sleep tee .; do eval "$name() { :; }"; done
 echo backup >backup; file=backup; PATH=/nonexistent

@@ -30,7 +30,7 @@ fn a_taken_port_is_named() -> Result<()> {
         let _taken = TcpListener::bind(&address)?;
         let error = refused(&cluster, name)?;
         let port = address.rsplit(':').next().unwrap_or_default();
-        ensure!(error.contains(&format!("port {port} is in use")), "{error}");
+        ensure!(error.contains(&format!("port {port} is in use by another process (pid ")), "{error}");
         ensure!(!cluster.data(name).exists(), "a data directory was created although the port is taken");
     }
     Ok(())

@@ -55,6 +55,11 @@ pub(crate) fn process_state(pid: u32) -> Result<ProcessState> {
     })
 }
 
+/// Whether a process has been stopped by a signal, such as that of Ctrl-Z.
+pub(crate) fn is_suspended(pid: u32) -> bool {
+    process_state(pid).is_ok_and(|state| state == ProcessState::Paused)
+}
+
 /// Reads the environment variable `name` of another process.
 ///
 /// Returns `None` unless this user may signal the process and it leads its process group. The second condition excludes

@@ -7,6 +7,7 @@ use bazaar_protocol::{
     Address, ApiError, ErrorKind,
     api::ErrorBody,
     connection::{handshake_failure, is_exposed, root_cause},
+    status::health::Absence,
 };
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -207,6 +208,21 @@ impl CallError {
                 matches!(error.kind, ErrorKind::WrongCluster | ErrorKind::Forbidden | ErrorKind::InvalidRequest)
             }
             Self::Refused | Self::Timeout | Self::Broken(_) => false,
+        }
+    }
+
+    /// What this failure of a health check shows about a process, with the `reason` to display. `None` if the process
+    /// has accepted the credentials and responded with an error, for example because it is not ready.
+    pub fn absence(&self, reason: String) -> Option<Absence> {
+        match self {
+            Self::Refused => Some(Absence::Down(reason)),
+            Self::Timeout | Self::Broken(_) => Some(Absence::Silent(reason)),
+            Self::Untrusted(_) => Some(Absence::Denied(reason)),
+            // Health checks are valid requests. So "invalid" means that one went without TLS to a listener with TLS.
+            Self::Api(error) => {
+                matches!(error.kind, ErrorKind::Unauthenticated | ErrorKind::Forbidden | ErrorKind::InvalidRequest)
+                    .then_some(Absence::Denied(reason))
+            }
         }
     }
 

@@ -142,7 +142,9 @@ impl Collector {
         }
         let catalog_problem = match (catalog, &at_catalog) {
             _ if is_paused("catalog") => Some(CatalogProblem::Absent(Absence::Paused)),
-            (Some(_), Err(error)) => Some(CatalogProblem::Absent(absence(error))),
+            (Some(_), Err(error)) if let Some(why) = error.absence(error.to_string()) => {
+                Some(CatalogProblem::Absent(why))
+            }
             (reason, _) => reason.map(CatalogProblem::NotReady),
         };
         let assessed = |overview: &Overview| assess_for_public(overview, catalog_problem.as_ref(), &frontends);
@@ -168,9 +170,17 @@ impl Collector {
 
     /// Asks one replica for its health.
     async fn health(&self, id: ReplicaId, address: &ReplicaAddresses) -> Result<Health, Absence> {
-        match self.get::<Health>(&self.caller.url(&address.service, "/health"), HEALTH_TIMEOUT).await {
+        let url = self.caller.url(&address.service, "/health");
+        let response = match self.get::<Health>(&url, HEALTH_TIMEOUT).await {
+            // The replica may just have been killed, and then refuses the next connection.
+            Err(CallError::Broken(_)) => self.get(&url, HEALTH_TIMEOUT).await,
+            response => response,
+        };
+        match response {
             Ok(health) if health.id != id => Err(Absence::Down("this is the address of another replica".to_owned())),
-            result => result.map_err(|error| absence(&error)),
+            result => {
+                result.map_err(|error| error.absence(error.to_string()).unwrap_or(Absence::Down(error.to_string())))
+            }
         }
     }
 
@@ -237,14 +247,6 @@ impl Collector {
         let now_ms = unix_ms();
         let wall = |moment: MonotonicTime| now_ms - now.since(moment).as_secs_f64() * 1_000.0;
         self.gateway.outages().iter().map(|outage| observed(outage, wall)).collect()
-    }
-}
-
-/// What a failed request shows about a process.
-fn absence(error: &CallError) -> Absence {
-    match error {
-        CallError::Timeout => Absence::Silent(error.to_string()),
-        _ => Absence::Down(error.to_string()),
     }
 }
 

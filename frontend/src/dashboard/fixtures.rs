@@ -68,6 +68,7 @@ pub(crate) fn view() -> View {
         summary: summary.into(),
         findings: Vec::new(),
         next_steps: Vec::new(),
+        can_spare_leader: false,
         blocker: None,
     };
     View {

@@ -63,19 +63,9 @@ fn add_steps(outage: &ObservedOutage, failover: &mut Failover) {
     add(outage.gap.map(|(_, end)| end.max(found)), leader, Action::TradeAcknowledged);
 }
 
-/// Returns the last catch-ups that none of the `failovers` contains, newest first. A rejoin that changed nothing is
-/// omitted, and so is the first start of a cluster.
+/// Returns the last catch-ups that none of the `failovers` contains, newest first.
 pub(crate) fn catch_ups(replicas: &[ReplicaState], failovers: &[ObservedFailover]) -> Vec<CatchUp> {
-    let matters = |step: &Step| match step.action {
-        Action::CaughtUp(result) => result.by_snapshot || result.entries > 0,
-        Action::QuorumBack => true,
-        _ => false,
-    };
-    let mut all = CatchUp::all(&history(replicas));
-    let is_shown = |it: &CatchUp| it.follows_failover() && failovers.iter().any(|shown| shown.failover.term == it.term);
-    // The founding members start with the first entry in their logs. A replica that joins later starts with none.
-    let has_joined = |it: &CatchUp| it.own_steps().any(|step| step.log.as_ref().is_some_and(|log| log.last.is_none()));
-    all.retain(|it| (it.old_term > 0 || has_joined(it)) && !is_shown(it) && it.steps.iter().any(matters));
+    let mut all = CatchUp::beside(&history(replicas), |term| failovers.iter().any(|it| it.failover.term == term));
     // When a failover drops off the list, the catch-up that it contained must not appear in its place.
     let oldest_term = failovers.get(STORIES_MAX - 1).map_or(0, |oldest| oldest.failover.term);
     all.retain(|it| it.term >= oldest_term);

@@ -23,9 +23,12 @@ async fn an_operator_can_drop_a_stock() {
 #[tokio::test]
 async fn internal_and_admin_paths_are_not_public() {
     let bazaar = bazaar().await;
-    for path in ["/metrics", "/rm?stock_name=GameStart", "/invalidation", "/admin/raft", "/health", "/link"] {
+    for path in ["/metrics", "/rm?stock_name=GameStart", "/invalidation", "/health", "/link"] {
         bazaar.get(path).await.assert_error(404, "not_found", NO_PATH);
     }
+    let elsewhere = "path not found here; each replica that runs Raft serves /admin/raft on its admin port, by default \
+                     16026 to 16028";
+    bazaar.get("/admin/raft").await.assert_error(404, "not_found", elsewhere);
     bazaar.post("/invalidation/GameStart", "").await.assert_error(404, "not_found", NO_PATH);
 }
 

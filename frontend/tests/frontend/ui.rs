@@ -72,7 +72,7 @@ async fn the_dashboard_works_without_scripts_and_allows_no_external_content() {
         assert!(policy.contains(rule), "{policy}");
     }
     assert!(!policy.contains("unsafe"), "{policy}");
-    for text in ["replica 2 leads term 5", "newest entries", "its events may be missing"] {
+    for text in ["replica 2 leads term 5", "newest entries", "some may be missing"] {
         assert!(page.text.contains(text), "{text}: {}", page.text);
     }
     for section in ["log", "cluster", "failovers", "traffic"] {

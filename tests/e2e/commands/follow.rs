@@ -52,7 +52,7 @@ async fn a_stopped_replica_has_the_same_log_and_a_running_one_cannot_be_read() -
     let arguments = ["log", "--limit", "1000", "--output", "json", "--data", &data];
     let running = Command::new(binary("bazaar")).args(arguments).output()?;
     let error = String::from_utf8_lossy(&running.stderr);
-    ensure!(running.status.code() == Some(1) && error.contains("in use by a running process"), "{error}");
+    ensure!(running.status.code() == Some(1) && error.contains("in use by another process"), "{error}");
     cluster.check(None).await?;
     cluster.stop(Name::Replica(2)).await?;
     let stopped: Value = serde_json::from_str(&cluster.run_bazaar("stopped", &arguments).await?)?;

@@ -69,17 +69,21 @@ fn the_lab_shows_hits_misses_and_both_ways_to_catch_up() -> Result<()> {
     let mut written: String = sections(&text)?.into_iter().map(|(_, commands)| commands).collect();
     for (old, new) in [
         // On a busy machine, the lab's workload can end before the crash.
-        ("--duration-s 5 ", "--duration-s 600 "),
-        ("sleep 1; crash 3;", "trade_more; crash 3; trade_more; kill $!;"),
+        ("--duration-s 20 ", "--duration-s 600 "),
+        // The guide says in prose when to kill replica 3.
+        ("wait $!", "trade_more; crash; trade_more; kill $!; wait $!"),
+        ("bazaar buy GameStart 1", "crash; bazaar buy GameStart 1"),
+        ("scripts/cluster start && scripts/cluster stop", "bazaar cluster start && bazaar cluster stop"),
     ] {
         ensure!(written.contains(old), "the lab does not contain '{old}'");
         written = written.replace(old, new);
     }
     let trade_more = "trade_more() {
-        touch data/lab/acknowledged
-        local wanted=$(($(wc -l <data/lab/acknowledged) + 100))
-        until [ $(wc -l <data/lab/acknowledged) -ge $wanted ]; do sleep 0.1; done
-    }";
+        touch data/acknowledged
+        local wanted=$(($(wc -l <data/acknowledged) + 100))
+        until [ $(wc -l <data/acknowledged) -ge $wanted ]; do sleep 0.1; done
+    }
+    crash() { kill -9 $(bazaar status | awk '$1 == \"replica-3\" { print $7 }'); }";
     // A background job in place of each terminal.
     let commands = Regex::new(r"(?m)^(bazaar-.*)$")?.replace_all(&written, "$1 >>terminals.log 2>&1 &");
     // Every loop in the lab sleeps, so this ends them all without leaking a process.
@@ -87,7 +91,7 @@ fn the_lab_shows_hits_misses_and_both_ways_to_catch_up() -> Result<()> {
     let output = Checkout::new()?.run(&format!("{bounded}\n{trade_more}\n{commands}"))?;
     let mut printed = output.lines();
     let cache = ["x-cache: miss", "x-cache: hit", "x-cache: miss"];
-    for shown in cache.into_iter().chain(["mismatches: 0", "\"snapshot\":null", "installed a snapshot"]) {
+    for shown in cache.into_iter().chain(["mismatches: 0", "took over from replica 3", "installed a snapshot"]) {
         ensure!(printed.any(|line| line.contains(shown)), "{shown} is missing in:\n{output}");
     }
     Ok(())

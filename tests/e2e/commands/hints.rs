@@ -20,7 +20,7 @@ by_hand() {
   c stop "$1"
   program=bazaar-$1; case $1 in [0-9]) program="bazaar-order-raft --id $1" ;; esac
   (cd /; exec setpriv --pdeathsig KILL $program) >hand.log 2>&1 &
-  until c status 2>&1 | grep -q "$1 .*started by hand"; do sleep 0.1; done
+  until c status 2>&1 | grep -q "$1 .*(by hand)"; do sleep 0.1; done
 }
 wipe() { c stop "$1"; rm -r "data/replica-$1"; }
 restore() { bazaar backup - | bazaar restore - --discard-orders "$(bazaar status --output json | grep -oE '(bazaar|restored)-[0-9a-z-]{16,}' | head -n 1)"; }
@@ -94,6 +94,7 @@ fn the_hints_bring_back_replicas_without_the_clusters_data() -> Result<()> {
             &["replica-1 missed the restore; replace it"],
         ),
         ("bazaar members remove 2; wipe 2; c start", &["replica-2 has no vote; stop it, or add it"]),
+        ("bazaar members remove 1", &["replica-1 has no vote; stop it, or add it"]),
     ];
     check_rows(&Local::start()?, rows)
 }
@@ -111,8 +112,35 @@ fn a_process_that_was_started_by_hand_counts_as_running_and_gets_no_signal() -> 
           for verb in kill stop pause resume restart; do c $verb $name 2>&1 | grep 'will not signal it'; done
         done
         c restart; bazaar buy S0 1
-        c stop | grep 'replica-1 is running'
+        kill -STOP $(jobs -p | head -n 1)
+        c stop 1 2>&1 | grep "replica-1 is suspended (pid $(jobs -p | head -n 1))"
+        bazaar-order-raft --id 1 2>&1 | grep "pid $(jobs -p | head -n 1)"
+        eval "$(bazaar status | sed -n 's/^replica-1 is paused; resume it with: //p')"
+        c stop | grep 'replica-1 is running (pid '
         c start; bazaar buy S0 1
         [ "$(jobs -r | wc -l)" = 3 ]"#;
+    succeeds(&Local::start()?, commands).map(drop)
+}
+
+#[test]
+fn a_start_fails_beside_the_frontend_of_another_cluster_and_names_it() -> Result<()> {
+    let commands = r#"
+        by_hand frontend; bazaar ready --wait-s 60
+        c reset --yes 2>&1 | grep "frontend is running (pid $!)"
+        if c start 2>said; then exit 1; fi
+        grep "frontend belongs to another cluster; restart it by hand (pid $!)" said"#;
+    succeeds(&Local::start()?, commands).map(drop)
+}
+
+#[test]
+fn the_history_shows_a_failover_that_another_command_has_caused() -> Result<()> {
+    let commands = r#"
+        bazaar status --history --output json | grep '"recoveries"'
+        until bazaar members transfer 3; do sleep 0.1; done
+        kill -9 $(cat data/run/replica-3.pid); bazaar buy S0 1; c restart 3
+        bazaar status --history >history; cat history
+        grep -E '^2[0-9-]{9} .UTC.: replica [12] took over from replica 3' history
+        grep -E '^  [0-9:]{8}[.][0-9]{3}  replica 3 caught up' history
+        [ $(wc -L <history) -le 80 ]"#;
     succeeds(&Local::start()?, commands).map(drop)
 }

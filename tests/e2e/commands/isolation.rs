@@ -82,7 +82,7 @@ fn a_cut_can_be_repeated_survives_a_start_and_ends_with_a_restart() -> Result<()
     cluster.succeeds(&["isolate", "1"])?;
     ensure!(cluster.succeeds(&["isolate", "1"])?.contains("nothing changed"));
     cluster.succeeds(&["start"])?;
-    ensure!(cluster.succeeds(&["status"])?.contains("replica-1    isolated"));
+    ensure!(cluster.succeeds(&["status"])?.contains("replica-1  isolated"));
     cluster.succeeds(&["restart"])?;
     cluster.wait_healthy()?;
 

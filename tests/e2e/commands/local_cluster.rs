@@ -235,7 +235,7 @@ fn clusters_are_found_through_symlinks_and_old_pid_files() -> Result<()> {
         .arg(cluster.prepared.config());
     let shown: Value = serde_json::from_str(&run(linked)?.out)?;
     let processes = shown["processes"].as_array().context("no processes in the status")?;
-    let running = processes.iter().filter(|process| process["state"] == "running").count();
+    let running = processes.iter().filter(|process| process["paused"] == false && process["by_hand"] == false).count();
     ensure!(running == PROCESSES, "{shown}");
 
     let pid = cluster.pid("replica-1")?;

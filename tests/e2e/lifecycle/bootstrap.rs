@@ -146,7 +146,7 @@ async fn a_wiped_replica_does_not_vote_even_after_another_init() -> Result<()> {
     })
     .await?;
     let output = init(&cluster).await?;
-    ensure!(output.contains("already exists") && output.contains("replica 2 has a new data directory"), "{output}");
+    ensure!(output.contains("already exists") && output.contains("replica 2 does not vote"), "{output}");
     // With the vote of replica 2, replica 3 would become the leader without the order.
     let url = format!("{}/orders", cluster.url_of(Name::Replica(3)));
     let trade = json!({ "name": "S0", "type": "buy", "quantity": 1 });
@@ -202,7 +202,7 @@ async fn init_completes_an_interrupted_begin_without_a_wiped_replica() -> Result
         init(&cluster).await.ok().filter(|output| output.contains("created cluster cut-off"))
     })
     .await?;
-    ensure!(output.contains("replica 3 has a new data directory"), "{output}");
+    ensure!(output.contains("members replace 3"), "{output}");
     cluster.leader().await.context("replicas 1 and 2 elected no leader")?;
     cluster.run_bazaar("replace", &["members", "replace", "3"]).await?;
     start_the_rest(&mut cluster).await?;

@@ -77,7 +77,7 @@ fn is_complete(failover: &Failover, leader: &Health) -> bool {
 }
 
 /// Reads the events of those `replicas` that have responded for the `overview`, and belong to its cluster.
-pub(super) async fn events(replicas: &[Replica], overview: &Overview) -> BTreeMap<ReplicaId, Vec<RaftEvent>> {
+pub async fn events(replicas: &[Replica], overview: &Overview) -> BTreeMap<ReplicaId, Vec<RaftEvent>> {
     let asked = replicas.iter().filter(|it| overview.health(it.id).is_some_and(|health| !overview.is_foreign(health)));
     join_all(asked.map(async |it| Some((it.id, it.events().await.ok()?)))).await.into_iter().flatten().collect()
 }

@@ -4,10 +4,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 use bazaar_protocol::{
-    ErrorKind, ReplicaId,
+    ApiError, ErrorKind, ReplicaId,
     api::Health,
     status::health::{Absence, Overview, ReplicaReport},
 };
+use bazaar_runtime::CallError;
 use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
 
 use super::{
@@ -82,7 +83,14 @@ pub fn must_be_connected(overview: &Overview) -> Result<(), CliError> {
     Err(CliError::new(Exit::Unavailable, format!("replica {id} is isolated; reconnect it with: {heal}")))
 }
 
-/// Waits until there is a leader and all others have caught up with it, and says so if that takes a while. Returns the
+/// Keeps those `replicas` that vote. The configuration may also list removed ones, and ones that were never added.
+pub async fn voters(mut replicas: Vec<Replica>) -> Vec<Replica> {
+    let overview = overview(&replicas).await;
+    replicas.retain(|replica| overview.voters().contains(&replica.id));
+    replicas
+}
+
+/// Waits until there is a leader and all other [`voters`] have caught up with it, and says so if that takes a while. Returns the
 /// leader's id. Fails after [`OUTAGE_TIMEOUT`] without a leader or with a silent replica.
 pub async fn wait_healthy(printer: Printer, replicas: &[Replica]) -> Result<ReplicaId> {
     let waiting = async {
@@ -91,14 +99,15 @@ pub async fn wait_healthy(printer: Printer, replicas: &[Replica]) -> Result<Repl
         loop {
             let overview = permitted_overview(replicas).await?;
             must_be_connected(&overview)?;
-            let absent = replicas.iter().find_map(|replica| Some((replica.id, overview.absence(replica.id)?)));
+            let absent = overview.voters().iter().find_map(|id| Some((id, overview.absence(*id)?)));
             let problem = match (absent, overview.ready_leader()) {
                 (Some((id, why)), _) => format!("no response from replica {id} ({})", why.reason()),
                 (None, None) => "there is no leader".to_owned(),
                 (None, Some(leader)) => {
                     let is_behind =
                         |it: &Health| Some(it.applied.unwrap_or(0) + LAG_ENTRIES_MAX) < leader.last_log_index;
-                    let laggard = overview.healths().find(|it| it.leader != Some(leader.id) || is_behind(it));
+                    let mut voters = overview.healths().filter(|it| overview.voters().contains(&it.id));
+                    let laggard = voters.find(|it| it.leader != Some(leader.id) || is_behind(it));
                     let Some(laggard) = laggard else { return Ok(leader.id) };
                     if overview.may_vote(laggard.id) {
                         complete_at = Instant::now();
@@ -134,20 +143,20 @@ pub(crate) async fn settled<T, F: Future<Output = Result<T, Failure>>>(ask: impl
 /// Returns what a failed request shows about a process. Returns `None` if the process accepted our credentials and
 /// responded with an error, for example because it is not ready.
 pub(crate) fn absence(failure: &Failure, is_paused: bool) -> Option<Absence> {
-    match failure {
-        _ if is_paused => Some(Absence::Paused),
-        Failure::Refused(_) => Some(Absence::Down(reason(failure))),
-        _ if is_about_credentials(failure) => Some(Absence::Denied(reason(failure))),
-        _ if failure.status().is_none() => Some(Absence::Silent(reason(failure))),
-        _ => None,
-    }
+    if is_paused { Some(Absence::Paused) } else { call_error(failure).absence(reason(failure)) }
 }
 
-/// Health checks are valid requests. So "invalid" means that one went without TLS to a listener that requires TLS.
-fn is_about_credentials(failure: &Failure) -> bool {
-    failure.is_denied()
-        || matches!(failure.status(), Some(401 | 403))
-        || failure.kind() == Some(ErrorKind::InvalidRequest)
+/// Converts the client library's error to that of the servers, which the dashboard classifies in the same way.
+fn call_error(failure: &Failure) -> CallError {
+    match failure.clone() {
+        Failure::Refused(_) => CallError::Refused,
+        Failure::Timeout => CallError::Timeout,
+        Failure::Untrusted(error) => CallError::Untrusted(error),
+        Failure::Broken(text) => CallError::Broken(text),
+        Failure::Api(error) => CallError::Api(error),
+        Failure::Foreign { status: 401 | 403, text } => CallError::Api(ApiError::new(ErrorKind::Forbidden, text)),
+        Failure::Foreign { text, .. } => CallError::Api(ApiError::new(ErrorKind::Internal, text)),
+    }
 }
 
 /// Describes why a request failed. Adds "not permitted" if the credentials are the cause and the failure does not say
@@ -155,7 +164,7 @@ fn is_about_credentials(failure: &Failure) -> bool {
 pub(crate) fn reason(failure: &Failure) -> String {
     let is_explicit = matches!(failure, Failure::Untrusted(rustls::Error::AlertReceived(_)))
         || matches!(failure.kind(), Some(ErrorKind::Unauthenticated | ErrorKind::Forbidden));
-    if is_about_credentials(failure) && !is_explicit {
+    if matches!(call_error(failure).absence(String::new()), Some(Absence::Denied(_))) && !is_explicit {
         format!("not permitted ({})", with_hint(failure))
     } else {
         with_hint(failure)

@@ -85,7 +85,9 @@ pub(crate) fn with_global_help_once(tree: Command) -> Command {
 
 fn with_pointer_to_global_help(command: Command) -> Command {
     let examples = command.get_after_help().map(ToString::to_string).unwrap_or_default();
-    let text = format!("For global options, such as --url, --config and --output, see 'bazaar --help'.\n\n{examples}");
+    let text = format!(
+        "For global options, such as --url and --output, and for variables, see 'bazaar --help'.\n\n{examples}"
+    );
     command.after_help(text).mut_subcommands(with_pointer_to_global_help)
 }
 
@@ -104,7 +106,9 @@ fn with_variable(arg: Arg, path: &[String]) -> Arg {
     // clap needs `'static` names. The tree is built once or twice per process, so this leaks little.
     let name: &'static str = variable(path, &arg).leak();
     let arg = if arg.get_env().is_some() { arg } else { arg.env(name) };
-    let arg = arg.hide_env_values(true);
+    // `bazaar --help` states the rule, so only its exceptions are shown.
+    let follows_rule = arg.get_env().is_some_and(|own| own == name);
+    let arg = arg.hide_env_values(true).hide_env(follows_rule);
     // Let the variable turn a Boolean flag off with 0, false, no, off or an empty string.
     if matches!(arg.get_action(), ArgAction::SetTrue) { arg.value_parser(FalseyValueParser::new()) } else { arg }
 }

@@ -13,7 +13,7 @@ use std::{
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use bazaar_runtime::{
     process::location::{CONFIG_NOTE, resolved},
-    storage::data_dir::{BOOTSTRAPPED_FILE, CLUSTER_ID_FILE, LOCK, MARKER},
+    storage::data_dir::{BOOTSTRAPPED_FILE, CLUSTER_ID_FILE, LOCK, MARKER, user_of},
 };
 use tokio::time::{Instant, sleep};
 
@@ -101,11 +101,7 @@ impl ClusterDirectory {
     pub(crate) fn clear(&self) -> Result<usize> {
         let mut directories = self.data_directories()?;
         for path in &directories {
-            ensure!(
-                !is_used(path),
-                "cannot delete {}: a manually started process uses it; stop that first",
-                path.display()
-            );
+            ensure!(!is_used(path), "cannot delete {}: {} uses it; stop that first", path.display(), user_of(path));
         }
         directories.extend(Some(self.credentials()).filter(|directory| directory.is_dir()));
         let mut files = Vec::from(

@@ -60,6 +60,7 @@ use bazaar_protocol::{
 use bazaar_runtime::process::location::{config_of, implied_data, resolved};
 use clap::Args;
 use futures::future::join_all;
+use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
 use self::credentials::Credentials;
@@ -84,6 +85,7 @@ use crate::{
         hint,
         terminal::print_note,
     },
+    system::is_suspended,
 };
 
 /// Timeout for a newly started process to become ready.
@@ -161,6 +163,16 @@ pub struct Outcome {
     pub returned: Vec<ReplicaId>,
 }
 
+/// A process of a local cluster that exists, even if it is paused.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+pub struct LocalProcess {
+    pub name: Name,
+    pub pid: u32,
+    pub paused: bool,
+    /// Whether the user has started it, so that `bazaar cluster` does not signal it.
+    pub by_hand: bool,
+}
+
 /// A cluster on this machine, identified by its data directory. Its processes may or may not be running.
 #[derive(Debug, Clone)]
 pub struct LocalCluster {
@@ -226,11 +238,23 @@ impl LocalCluster {
         self.directory.running(name).ok().flatten().is_some_and(|process| process.is_paused().unwrap_or(false))
     }
 
+    /// Finds the processes that `bazaar cluster` has started, and the configured ones that were started by hand.
+    pub(crate) async fn processes(&self, config: &ClusterConfig) -> Vec<LocalProcess> {
+        let process = |name, pid, by_hand| LocalProcess { name, pid, paused: is_suspended(pid), by_hand };
+        let names = processes(config, self.directory.frontends());
+        let by_hand = names.iter().map(async |name| Some(process(*name, self.pid_by_hand(*name).await?, true)));
+        let own =
+            self.directory.all_running().unwrap_or_default().into_iter().map(|(name, it)| process(name, it.pid, false));
+        own.chain(join_all(by_hand).await.into_iter().flatten()).collect()
+    }
+
     /// Fails if the user has started this process by hand, so that we must not signal it.
     pub(crate) async fn must_not_run_by_hand(&self, name: Name) -> Result<()> {
-        if self.runs_by_hand(name).await {
+        if let Some(pid) = self.pid_by_hand(name).await {
+            let state = if is_suspended(pid) { "suspended" } else { "running" };
             bail!(
-                "{name} is running, but 'bazaar cluster' did not start it and will not signal it; stop it where it was started"
+                "{name} is {state} (pid {pid}), but 'bazaar cluster' did not start it and will not signal it; use \
+                 its terminal, or kill"
             );
         }
         Ok(())

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use bazaar_protocol::{ErrorKind, config::ClusterConfig};
+use bazaar_protocol::{ApiError, ErrorKind, config::ClusterConfig};
+use bazaar_runtime::process::occupant;
 use tokio::time::{Instant, sleep};
 
 use super::{Listener, LocalCluster, Name, PAUSE, READY_TIMEOUT, did_not_start, servers::users_of};
@@ -18,19 +19,18 @@ const REPAIR_TIMEOUT: Duration = Duration::from_secs(10);
 const GRACE: Duration = Duration::from_secs(1);
 
 impl LocalCluster {
-    /// Whether a process of this cluster runs, or is suspended, although `bazaar cluster` has not started it.
-    pub(crate) async fn runs_by_hand(&self, name: Name) -> bool {
-        let asking = async {
-            let (listener, response) = self.connected()?.probe(name, &self.context.cluster()?).await?;
-            // While nothing uses our data, only a frontend that waits for its cluster can belong to this one.
-            let is_waiting_frontend = matches!(name, Name::Frontend(_)) && matches!(response, Err(Failure::Api(_)));
-            anyhow::Ok(
-                matches!(response, Ok(()) | Err(Failure::Api(_) | Failure::Timeout))
-                    && users_of(&listener)?.is_empty()
-                    && (is_waiting_frontend || self.directory.is_in_use()?),
-            )
-        };
-        !self.controls(name) && asking.await.unwrap_or(false)
+    /// The pid of a process of this cluster that runs, or is suspended, although `bazaar cluster` has not started it.
+    pub(crate) async fn pid_by_hand(&self, name: Name) -> Option<u32> {
+        if self.controls(name) {
+            return None;
+        }
+        let (listener, response) = self.connected().ok()?.probe(name, &self.context.cluster().ok()?).await.ok()?;
+        // While nothing uses our data, only a frontend that waits for its cluster can belong to this one.
+        let is_waiting_frontend = matches!(name, Name::Frontend(_)) && matches!(response, Err(Failure::Api(_)));
+        let is_ours = matches!(response, Ok(()) | Err(Failure::Api(_) | Failure::Timeout))
+            && users_of(&listener).ok()?.is_empty()
+            && (is_waiting_frontend || self.directory.is_in_use().ok()?);
+        is_ours.then(|| occupant::of_address(&listener.address))?
     }
 
     /// Asks a process whether it is ready. Returns the listener that was asked, and the response.
@@ -57,7 +57,7 @@ impl LocalCluster {
                 Failure::Refused(_) if !self.controls(name) && !self.directory.is_locked()? && !self.controls(name) => {
                     bail!(did_not_start(name, &self.directory))
                 }
-                Failure::Api(error) if self.needs_operator(name, error.kind, started.elapsed()).await? => break,
+                Failure::Api(error) if self.needs_operator(name, error, started.elapsed()).await? => break,
                 _ if started.elapsed() < READY_TIMEOUT => sleep(PAUSE).await,
                 _ => {
                     let limit = READY_TIMEOUT.as_secs();
@@ -71,12 +71,16 @@ impl LocalCluster {
     }
 
     /// Whether a process that has `waited` this long, and responds with this `error`, cannot become ready by itself.
-    async fn needs_operator(&self, name: Name, error: ErrorKind, waited: Duration) -> Result<bool> {
-        // The first start needs every process, so it can only wait.
-        if waited < GRACE || !self.directory.is_bootstrapped() {
+    async fn needs_operator(&self, name: Name, error: &ApiError, waited: Duration) -> Result<bool> {
+        if waited < GRACE {
             return Ok(false);
         }
         let overview = self.overview().await?;
+        let is_foreign = matches!(name, Name::Frontend(_)) && overview.disowns(error.cluster_id.as_ref());
+        // The first start needs every process, so it can only wait for the others.
+        if is_foreign || !self.directory.is_bootstrapped() {
+            return Ok(is_foreign);
+        }
         let is_awake = |name| self.controls(name) && !self.is_paused(name);
         let is_starting = overview.reports().iter().any(|it| it.health.is_err() && is_awake(Name::Replica(it.id)));
         if is_starting
@@ -87,7 +91,9 @@ impl LocalCluster {
         Ok(overview.lacks_quorum()
             || match name {
                 Name::Replica(id) => !overview.may_vote(id),
-                Name::Catalog | Name::Frontend(_) => error == ErrorKind::CatalogUnavailable && !is_awake(Name::Catalog),
+                Name::Catalog | Name::Frontend(_) => {
+                    error.kind == ErrorKind::CatalogUnavailable && !is_awake(Name::Catalog)
+                }
             })
     }
 }

@@ -12,7 +12,10 @@ use std::{
 
 use anyhow::{Context as _, Result, bail, ensure};
 use bazaar_protocol::config::ClusterConfig;
-use bazaar_runtime::process::start::{LABEL_VARIABLE, read_config_file};
+use bazaar_runtime::process::{
+    occupant,
+    start::{LABEL_VARIABLE, read_config_file},
+};
 use futures::future::try_join_all;
 use tokio::{
     process::Command,
@@ -106,7 +109,7 @@ impl Server {
                 continue;
             }
             let stop = match users.first() {
-                None => "stop the other process".to_owned(),
+                None => format!("stop {}", occupant::name(occupant::of_address(address))),
                 Some(Running { pid, label }) => format!(
                     "stop the cluster whose {} has it (pid {pid}) with: {}",
                     label.name,

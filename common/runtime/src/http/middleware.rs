@@ -264,9 +264,16 @@ impl HttpService {
 
 /// Makes `routes` respond to an unknown path with 404 and the message `not_found`, and to an unknown method with 405.
 fn with_fallbacks(routes: Router, not_found: &'static str) -> Router {
+    // Anybody may get this, so it has only the documented defaults.
+    let raft_is_elsewhere = "path not found here; each replica that runs Raft serves /admin/raft on its admin port, by default 16026 to 16028";
     let not_allowed = "method not allowed; the Allow header lists the supported methods";
     routes
-        .fallback(move || async move { ApiFailure::new(ErrorKind::NotFound, not_found) })
+        .fallback(move |uri: axum::http::Uri| async move {
+            ApiFailure::new(
+                ErrorKind::NotFound,
+                if uri.path() == "/admin/raft" { raft_is_elsewhere } else { not_found },
+            )
+        })
         .method_not_allowed_fallback(move || async move { ApiFailure::new(ErrorKind::MethodNotAllowed, not_allowed) })
 }
 

@@ -21,6 +21,7 @@
 pub(crate) mod check;
 pub mod clock;
 pub mod location;
+pub mod occupant;
 pub(crate) mod offload;
 pub mod open_files;
 pub mod output;

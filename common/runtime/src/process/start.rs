@@ -207,9 +207,9 @@ pub async fn bind(address: &Address, what: &str, config: &ClusterConfig) -> Resu
         }
         Err(error) if error.kind() == std::io::ErrorKind::AddrInUse => {
             bail!(
-                "{what} cannot listen on {address}: port {} is in use; stop the process that uses it or choose another \
-                 address",
-                address.port()
+                "{what} cannot listen on {address}: port {} is in use by {}; stop that, or choose another address",
+                address.port(),
+                super::occupant::name(super::occupant::of_address(address))
             )
         }
         Err(error) => Err(error).with_context(|| format!("{what} cannot listen on {address}")),

@@ -22,6 +22,11 @@ pub const LOCK: &str = "LOCK";
 /// Only the owner can read the data.
 const PRIVATE: u32 = 0o700;
 
+/// Names the process that has locked the data directory `path`.
+pub fn user_of(path: &Path) -> String {
+    crate::process::occupant::name(crate::process::occupant::of_lock(&path.join(LOCK)))
+}
+
 /// The data directory of a process. It stays locked until this value is dropped, so that no other server can start with
 /// it.
 #[derive(Debug)]
@@ -43,7 +48,7 @@ impl DataDir {
             File::create(path.join(LOCK)).with_context(|| format!("cannot write to the data directory {shown}"))?;
         match lock.try_lock() {
             Ok(()) => {}
-            Err(TryLockError::WouldBlock) => bail!("the data directory {shown} is in use by another process"),
+            Err(TryLockError::WouldBlock) => bail!("the data directory {shown} is in use by {}", user_of(path)),
             Err(TryLockError::Error(error)) => return Err(error).with_context(|| format!("cannot lock {shown}")),
         }
         if marker.exists() {
@@ -101,7 +106,7 @@ impl DataDir {
         match lock.try_lock_shared() {
             Ok(()) => Ok(Self { path: path.to_owned(), _lock: Some(lock) }),
             Err(TryLockError::WouldBlock) => {
-                bail!("the data directory {shown} is in use by a running process; stop it first")
+                bail!("the data directory {shown} is in use by {}; stop it first", user_of(path))
             }
             Err(TryLockError::Error(error)) => Err(error).with_context(|| format!("cannot lock {shown}")),
         }

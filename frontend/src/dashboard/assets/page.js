@@ -75,7 +75,7 @@ function showPart(name, markup) {
   else if (byId(`part-${name}`)) show(byId(`part-${name}`), { markup });
   // The banner has a clock, so it comes every second.
   if (name === "state" && !isHeld()) refreshEntry();
-  if (name === "cluster") showControls();
+  if (name === "cluster" || name === "state") showControls();
   if (name === "failovers") {
     showReplay();
     showExperiments();

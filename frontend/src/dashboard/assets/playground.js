@@ -81,14 +81,9 @@ function cureOf(node) {
   return verbs.includes("kill") ? ["resume", "heal"].find((verb) => verbs.includes(verb)) : "restart";
 }
 
-// The step that makes sense now: end a fault, or else cause the first one.
-function suggestion(faulty, leader) {
-  if (faulty)
-    return `Press ${cureOf(faulty).replace(/^./, (it) => it.toUpperCase())} on ${nameOf(faulty)} to bring it back.`;
-  return leader ? "Kill the leader to see an election, or select another process in the diagram." : "";
-}
+const INVITATION = "Kill the leader to see an election, or select another process in the diagram.";
 
-// This runs after each update of the diagram too, which removes what is set here.
+// This runs after each update of the banner and the diagram too, which removes what is set here.
 export function showControls() {
   const nodes = [...document.querySelectorAll(".playground.may-trade #part-cluster [data-verbs]")];
   const isChosen = (node) => node.dataset.node === chosenProcess;
@@ -101,9 +96,10 @@ export function showControls() {
   const current = nodes.find(isChosen) ?? faulty[0] ?? leader ?? nodes[0];
   if (!current) return;
   for (const node of nodes) node.ariaPressed = String(node === current);
-  if (!isBusy && !resultTimer)
-    show(byId("playground-result"), html`${suggestion(faulty.find(isChosen) ?? faulty[0], leader)}`);
-  const primary = current === leader && !faults ? "kill" : cureOf(current);
+  // The server decides this, as it does the next step.
+  const invites = leader && byId("banner").hasAttribute("data-can-spare-leader");
+  if (!isBusy && !resultTimer) show(byId("playground-result"), html`${invites ? INVITATION : ""}`);
+  const primary = current === leader && invites ? "kill" : cureOf(current);
   const button = (verb) =>
     html`<button class="${verb === primary && "primary"}" data-key="${verb}" data-verb="${verb}">${verb}</button>`;
   byId("controls").dataset.process = current.dataset.node;

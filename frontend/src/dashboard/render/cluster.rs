@@ -28,7 +28,7 @@ pub(super) fn state(view: &View) -> Markup {
     let summary = &view.condition.summary;
     let (verdict, reasons) = summary.split_once(": ").unwrap_or((summary, ""));
     html! {
-        div #banner class={ "banner " (class) } {
+        div #banner class={ "banner " (class) } data-can-spare-leader[view.condition.can_spare_leader] {
             p.sentence aria-hidden="true" { strong { (verdict) } " " span { (reasons) } }
             p.visually-hidden role="status" { (view.steady.summary) }
             p.now { (&clock(view.at_unix_ms)[..8]) " UTC" }
@@ -55,14 +55,7 @@ pub(super) fn diagram(view: &View, verbs: Verbs<'_>) -> Markup {
         messages: view.leader().map(|leader| copies(leader, &view.replicas)).unwrap_or_default(),
         checks: Vec::new(),
     };
-    html! {
-        (picture.render())
-        @if let Some(replica) = view.replicas.iter().find(|replica| lacks_leader(replica)) {
-            p.note #pre-vote {
-                "Replica " (replica.id) " has no leader. It runs for election only if a majority agrees (pre-vote)."
-            }
-        }
-    }
+    picture.render()
 }
 
 /// Whether the replica is a follower with no leader contact. It may still remember the last one.
@@ -156,14 +149,6 @@ mod tests {
         view.replicas[2].raft.as_mut().unwrap().problem = Some("replica 1 at 10.0.0.1 does not respond".into());
         let html = diagram(&view, &|_| &[]).into_string();
         assert!(html.contains("leader, term 7, no quorum") && !html.contains("node leader"), "{html}");
-    }
-
-    #[test]
-    fn a_follower_without_a_leader_comes_with_an_explanation_of_pre_vote() {
-        let mut view = fixtures::view();
-        assert!(!diagram(&view, &|_| &[]).into_string().contains("pre-vote"));
-        view.replicas[0].health.as_mut().unwrap().leader = None;
-        assert!(diagram(&view, &|_| &[]).into_string().contains("pre-vote"));
     }
 
     #[test]

@@ -46,7 +46,7 @@ pub(super) fn list(view: &View) -> Markup {
     let old_leader = view.failovers.first().map(|newest| newest.failover.old_leader);
     let mut absent = view.replicas.iter().filter(|replica| !replica.is_current && Some(replica.id) != old_leader);
     let caveat = absent.next().map(|replica| {
-        html! { p.note { "Replica " (replica.id) " does not respond, so its events may be missing here." } }
+        html! { p.note { "Replica " (replica.id) " sends no events, so some may be missing here." } }
     });
     let replicas: Vec<ReplicaId> = view.replicas.iter().map(|replica| replica.id).collect();
     let history = history(&view.replicas);
@@ -449,7 +449,7 @@ mod tests {
         let html = shown(Vec::new());
         assert!(html.contains("No failover yet") && !html.contains("lost"), "{html}");
         let html = list(&View { replicas: fixtures::after_a_crash(), ..fixtures::view() }).into_string();
-        assert!(html.contains("Replica 3 does not respond") && !html.contains("No failover"), "{html}");
+        assert!(html.contains("Replica 3 sends no events") && !html.contains("No failover"), "{html}");
     }
 
     #[test]

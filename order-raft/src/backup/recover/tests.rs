@@ -247,7 +247,7 @@ fn running_replicas_other_clusters_and_different_orders_are_refused() {
     disks.refuses(&[&one, &disks.purged(2, &Log::new().buys(2, 2), 3)], "hold different orders");
     disks.refuses(&[&one, &disks.path("typo")], "not found");
     let _running = DataDir::open(&one, DATA_KIND, DATA_FORMAT).unwrap();
-    disks.refuses(&[&disks.replica(2, &log), &one], "in use by a running process");
+    disks.refuses(&[&disks.replica(2, &log), &one], "in use by another process");
 }
 
 #[test]

@@ -197,7 +197,7 @@ mod tests {
         let refused = |directory: &Path| format!("{:#}", read(directory, None, 1).unwrap_err());
         let directory = replica();
         let held = DataDir::open(directory.path(), DATA_KIND, DATA_FORMAT).unwrap();
-        assert!(refused(directory.path()).contains("is in use by a running process"));
+        assert!(refused(directory.path()).contains("is in use by another process"));
         drop(held);
         let other = TempDir::new().unwrap();
         assert!(refused(other.path()).contains("is not a data directory"));

@@ -26,7 +26,7 @@ use crate::{
     api::{
         admin::Replica,
         election::{self, FaultOutcome},
-        health::wait_healthy,
+        health::{voters, wait_healthy},
     },
     commands::operations::check,
     context::Context,
@@ -246,7 +246,7 @@ pub async fn run(context: &Context, args: FailoverArgs) -> Result<()> {
         make_directory(directory)?;
     }
     let guard = FaultGuard::new(args.cluster.open(context)?);
-    let replicas = Replica::all(&context.cluster()?, context.frontend.caller());
+    let replicas = voters(Replica::all(&context.cluster()?, context.frontend.caller())).await;
     guard.cluster().must_run_all(&replicas).await?;
     ensure!(replicas.len() > 1, "the cluster has only one replica; add others with {}", hint::quoted("members add"));
     wait_healthy(context.printer, &replicas).await?;

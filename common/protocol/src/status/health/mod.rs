@@ -140,6 +140,9 @@ pub struct FrontendReport {
     /// Why the frontend did not respond, if the caller has asked it directly.
     #[serde(skip)]
     pub absence: Option<Absence>,
+    /// Whether it is left over from another cluster at the same addresses.
+    #[serde(skip)]
+    pub is_foreign: bool,
     /// Whether the frontend accepts trades. It may do so despite a problem, for example without a catalog.
     pub accepts_trades: bool,
     /// The round trip to each replica that the frontend reaches, in milliseconds.
@@ -199,6 +202,8 @@ pub struct ClusterHealth {
     pub next_steps: Vec<NextStep>,
     /// Why the cluster accepts no trades. `None` unless the state is [`ClusterState::Unavailable`].
     pub blocker: Option<Blocker>,
+    /// Whether a learner may be invited to kill the leader: nothing needs attention, and the quorum can spare it.
+    pub can_spare_leader: bool,
 }
 
 /// Decides whether the cluster accepts trades, and identifies the first obstacle if it does not.
@@ -228,12 +233,16 @@ fn describe(
     let better_leader =
         if let Verdict::Trading { better_leader, .. } = diagnosis.verdict { better_leader } else { None };
     let view = |finding: &Finding<'_>| FindingView { what: audience.finding(finding), suspects: finding.suspects() };
+    let is_healthy = diagnosis.state() == ClusterState::Healthy;
+    let mut next_steps = steps::next_steps(overview, catalog, frontends, diagnosis.blocker(), better_leader);
+    next_steps.extend((is_healthy && overview.awaits_finalizing()).then_some(NextStep::Finalize));
     ClusterHealth {
         state: diagnosis.state(),
         summary: audience.summary(&diagnosis),
         findings: diagnosis.findings.iter().map(view).collect(),
-        next_steps: steps::next_steps(overview, catalog, frontends, diagnosis.blocker(), better_leader),
+        next_steps,
         blocker: diagnosis.blocker(),
+        can_spare_leader: is_healthy && matches!(diagnosis.verdict, Verdict::Trading { spare: 1.., .. }),
     }
 }
 
@@ -244,3 +253,5 @@ fn is_voter(health: &Health) -> bool {
 
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod transcripts;

@@ -74,6 +74,12 @@ impl Overview {
         health.cluster_id.is_some() && health.cluster_id != self.cluster_id
     }
 
+    /// Whether a process of this `cluster` cannot work with the leader, and will not move to its cluster by itself.
+    pub fn disowns(&self, cluster: Option<&ClusterId>) -> bool {
+        let both = cluster.zip(self.ready_leader().and(self.cluster_id()));
+        both.is_some_and(|(other, own)| other != own && !own.is_restored_after(other))
+    }
+
     /// Whether a replica was removed from the cluster but does not know it yet.
     pub fn is_removed(&self, health: &Health) -> bool {
         is_voter(health) && !self.voters.contains(&health.id)

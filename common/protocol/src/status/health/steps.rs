@@ -20,6 +20,8 @@ pub enum NextStep {
     Heal(ReplicaId),
     /// Check the network to this silent process, or restart it.
     Restart(Process),
+    /// Restart this frontend, so that it forgets its cluster.
+    RestartForeign(Process),
     /// Start these processes.
     Start(Vec<Process>),
     /// Install the newer release that has written this replica's data.
@@ -70,7 +72,11 @@ pub(super) fn next_steps(
     // A missing process explains why the others have trouble, so they are suspected only if none is missing.
     let is_complete = steps.is_empty();
     let has_quorum = !overview.lacks_quorum()
-        && matches!(blocker, None | Some(Blocker::Leader | Blocker::NoSpace | Blocker::Frontend));
+        && match blocker {
+            // Nothing is known to block a cluster whose replicas refuse our credentials.
+            None => overview.ready_leader().is_some(),
+            Some(blocker) => matches!(blocker, Blocker::Leader | Blocker::NoSpace | Blocker::Frontend),
+        };
     steps.extend(overview.healths().filter_map(|health| match (&health.cluster_id, overview.cluster_id()) {
         (Some(own), Some(main)) if own != main => {
             // Without a quorum, the missing replicas decide which cluster has the majority.
@@ -93,15 +99,12 @@ pub(super) fn next_steps(
         }
         _ => {}
     }
-    if blocker.is_none() && steps.is_empty() && overview.awaits_finalizing() {
-        steps.push(NextStep::Finalize);
-    }
     steps.sort();
     steps.dedup();
     steps
 }
 
-/// Returns the steps for the processes that are absent, isolated or outdated. Absent replicas count only if they vote.
+/// Returns the steps for the processes that are absent, or cannot take part as they run. Absent replicas count only if they vote.
 fn bring_back(overview: &Overview, catalog: Option<&CatalogProblem>, frontends: &[FrontendReport]) -> Vec<NextStep> {
     let mut absent: Vec<(Process, &Absence)> =
         overview.voters().iter().filter_map(|&id| Some((Process::Replica(id), overview.absence(id)?))).collect();
@@ -112,6 +115,8 @@ fn bring_back(overview: &Overview, catalog: Option<&CatalogProblem>, frontends: 
         .extend(frontends.iter().filter_map(|it| Some((Process::Frontend(it.address.clone()), it.absence.as_ref()?))));
     let mut steps: Vec<_> = overview.healths().filter(|it| it.isolated).map(|it| NextStep::Heal(it.id)).collect();
     steps.extend(overview.healths().filter(|it| it.outdated).map(|it| NextStep::Upgrade(it.id)));
+    let foreign = frontends.iter().filter(|it| it.is_foreign);
+    steps.extend(foreign.map(|it| NextStep::RestartForeign(Process::Frontend(it.address.clone()))));
     let mut stopped = Vec::new();
     for (process, why) in absent {
         match why {
@@ -141,7 +146,7 @@ fn for_other_cluster(id: ReplicaId, own: &ClusterId, main: &ClusterId, has_quoru
 fn for_non_voter(health: &Health, overview: &Overview) -> Option<NextStep> {
     let id = health.id;
     match health.role {
-        Role::Leader | Role::Follower | Role::Candidate => None,
+        Role::Leader | Role::Follower | Role::Candidate => overview.is_removed(health).then_some(NextStep::Add(id)),
         _ if health.outdated => None,
         _ if health.has_unusable_data() => Some(NextStep::ReplaceCorrupt(id)),
         _ if overview.voters().contains(&id) => Some(NextStep::Replace(id)),
@@ -166,12 +171,14 @@ impl NextStep {
             Self::Resume(process) => format!("{} is paused; resume it", name(process)),
             Self::Heal(id) => format!("reconnect {}", replica(id)),
             Self::Restart(process) => format!("check the network to {}, or restart it", name(process)),
+            Self::RestartForeign(process) => format!("{} belongs to another cluster; restart it", name(process)),
             Self::Start(processes) => format!("start {}", processes.iter().map(name).collect::<Vec<_>>().join(", ")),
             Self::Upgrade(id) => {
                 format!("upgrade {} again, or read \"Go back\" in docs/guides/operations.md", replica(id))
             }
             Self::Finalize => {
-                "you can still go back to the previous release; if you keep the new one, finalize the upgrade".into()
+                "you can still go back; once all processes run the new release and you keep it, finalize the upgrade"
+                    .into()
             }
             Self::Init => "check that the replicas' disks are mounted; if the cluster is new, create it".into(),
             Self::FindLostCluster => LOST_CLUSTER_HINT.into(),

@@ -1,4 +1,4 @@
-//! Tests the health assessment with hand-written reports.
+//! Tests the health assessment with hand-written reports, for what the states of `transcripts.rs` do not have.
 
 use crate::api::{ReplicaProblem, ServiceAddress, leases::HolderStatus};
 
@@ -47,13 +47,6 @@ fn leader() -> ReplicaReport {
 }
 
 #[test]
-fn a_leader_with_two_followers_is_healthy() {
-    let found = assess(&[follower(1), follower(2), leader()], None, &ready());
-    assert_eq!(found.summary, "Healthy: replica 3 leads term 7; can lose 1 more replica");
-    assert_eq!((found.state, found.next_steps), (ClusterState::Healthy, vec![]));
-}
-
-#[test]
 fn the_sentence_says_how_long_the_leader_has_led() {
     let leader = ReplicaReport { leads_for: Some(Duration::from_secs(192)), ..leader() };
     let found = assess(&[follower(1), follower(2), leader], None, &ready());
@@ -76,16 +69,6 @@ fn without_reports_the_state_is_unknown() {
 }
 
 #[test]
-fn a_lost_replica_degrades_the_cluster_and_is_named() {
-    let found = assess(&[down(1, "refused"), follower(2), leader()], None, &ready());
-    assert_eq!(
-        found.summary,
-        "Degraded: replica 3 leads term 7; cannot lose another replica; replica 1 is down (refused)"
-    );
-    assert_eq!(found.state, ClusterState::Degraded);
-}
-
-#[test]
 fn a_frontend_speaks_for_a_leader_that_refuses_the_caller() {
     let refusing = |id| ReplicaReport { health: Err(Absence::Denied("not permitted".into())), ..follower(id) };
     let reports = [follower(1), follower(2), refusing(3)];
@@ -98,39 +81,6 @@ fn a_frontend_speaks_for_a_leader_that_refuses_the_caller() {
         ClusterState::Unknown,
         "the credentials are wrong"
     );
-}
-
-#[test]
-fn less_than_a_quorum_is_unavailable() {
-    let silent = ReplicaReport { health: Err(Absence::Silent("timeout".into())), ..follower(3) };
-    let found = assess(&[follower(1), down(2, "refused"), silent], None, &ready());
-    assert_eq!(
-        found.summary,
-        "Unavailable: no quorum: 1 of 3 replicas reachable, need 2; replica 2 is down (refused), replica 3 is silent (timeout)"
-    );
-    assert_eq!(found.state, ClusterState::Unavailable);
-}
-
-#[test]
-fn a_joining_replica_does_not_count_for_the_quorum() {
-    let joining = replica(1, Role::Joining, None);
-    let found = assess(&[joining, down(2, "refused"), leader()], None, &ready());
-    assert_eq!(found.state, ClusterState::Unavailable);
-    assert!(found.summary.contains("replica 1 does not vote (joining)"), "{}", found.summary);
-}
-
-#[test]
-fn the_membership_takes_precedence_over_the_configuration() {
-    let voters: Vec<ServiceAddress> =
-        [2, 3].map(|id| ServiceAddress { id, service: format!("127.0.0.1:1600{id}") }).into();
-    let mut leader = leader();
-    leader.health.as_mut().unwrap().voters = voters;
-    let mut removed = follower(1);
-    removed.health.as_mut().unwrap().committed = Some(30);
-    let found = assess(&[removed.clone(), follower(2), leader.clone(), down(4, "refused")], None, &ready());
-    assert_eq!(found.summary, "Healthy: replica 3 leads term 7; cannot lose another replica");
-    let found = assess(&[removed, down(2, "refused"), leader], None, &ready());
-    assert_eq!(found.summary, "Unavailable: no quorum: 1 of 2 replicas reachable, need 2; replica 2 is down (refused)");
 }
 
 #[test]
@@ -173,19 +123,6 @@ fn one_working_frontend_is_enough_for_trades() {
     assert_eq!(found.state, ClusterState::Unavailable);
     assert_eq!(found.summary, "Unavailable: replica 3 leads, but no frontend accepts trades; frontend b:1: refused");
     assert_eq!(found.blocker, Some(Blocker::Frontend));
-}
-
-#[test]
-fn the_cluster_accepts_trades_without_a_catalog() {
-    let all = [follower(1), follower(2), leader()];
-    let waits = FrontendReport { accepts_trades: true, ..frontend("a:1", Some("the catalog gives no lease")) };
-    let found = assess(&all, Some(&CatalogProblem::Absent(Absence::Down("refused".into()))), &[waits]);
-    assert_eq!((found.state, found.blocker), (ClusterState::Degraded, None));
-    assert!(
-        found.summary.ends_with("the catalog is down (refused), frontend a:1: the catalog gives no lease"),
-        "{}",
-        found.summary
-    );
 }
 
 #[test]
@@ -255,22 +192,6 @@ fn a_deposed_leader_is_not_said_to_lead() {
     survivor.health.as_mut().unwrap().term += 1;
     let found = assess(&[survivor, down(2, "refused"), deposed], None, &ready());
     assert!(found.blocker == Some(Blocker::Stalled) && !found.summary.contains("leads term"), "{}", found.summary);
-}
-
-#[test]
-fn corrupt_replicas_are_not_taken_for_a_new_cluster() {
-    let corrupt = [1, 2, 3].map(|id| blaming(replica(id, Role::Joining, None), &[id]));
-    assert_eq!(assess(&corrupt, None, &ready()).blocker, Some(Blocker::Quorum));
-}
-
-#[test]
-fn replicas_with_empty_data_directories_have_no_cluster() {
-    let joining = [1, 2, 3].map(|id| replica(id, Role::Joining, None));
-    let found = assess(&joining, None, &ready());
-    let expected = "Unavailable: no cluster yet: the data directories of all replicas are empty";
-    assert_eq!((found.summary.as_str(), found.blocker), (expected, Some(Blocker::NotBootstrapped)));
-    let found = assess(&[joining[0].clone(), down(2, "refused"), down(3, "refused")], None, &ready());
-    assert_eq!(found.blocker, Some(Blocker::Quorum), "the replicas that are down may have a cluster");
 }
 
 #[test]
@@ -466,67 +387,6 @@ fn a_replica_of_another_cluster_is_replaced_only_once_the_others_have_a_majority
     ] {
         let reports = [of_cluster(follower(1), own), of_cluster(second, main), of_cluster(leader(), main)];
         assert_eq!(assess(&reports, None, &ready()).next_steps, [expected], "{own} beside {main}");
-    }
-}
-
-/// Takes every combination of faults of three replicas, and follows the first step until none is left.
-#[test]
-fn the_next_step_names_no_healthy_replica_and_makes_progress() {
-    #[derive(Debug, Clone, Copy, PartialEq)]
-    enum State {
-        Works,
-        Down,
-        Paused,
-        Silent,
-        Isolated,
-        Empty,
-        Learner,
-        Corrupt,
-        MissedRestore,
-    }
-    use State::*;
-    const ALL: [State; 9] = [Works, Down, Paused, Silent, Isolated, Empty, Learner, Corrupt, MissedRestore];
-    for start in (0..9 * 9 * 9).map(|number| [number % 9, number / 9 % 9, number / 81].map(|digit| ALL[digit])) {
-        let without_data = start.iter().filter(|it| [Empty, Learner, Corrupt, MissedRestore].contains(it)).count();
-        if without_data > 1 {
-            continue;
-        }
-        let mut states = start;
-        while states != [Works; 3] {
-            let leader = (1..).zip(states).filter(|(_, state)| *state == Works).nth(1).map(|(id, _)| id);
-            let report = |(id, state)| {
-                let member = |role| of_cluster(replica(id, role, leader), "restored-2");
-                let absent = |why| ReplicaReport { health: Err(why), ..follower(id) };
-                match state {
-                    Works => member(if leader == Some(id) { Role::Leader } else { Role::Follower }),
-                    Down => down(id, "refused"),
-                    Paused => absent(Absence::Paused),
-                    Silent => absent(Absence::Silent("timeout".into())),
-                    Isolated => changed(member(Role::Follower), |health| health.isolated = true),
-                    Empty => replica(id, Role::Joining, None),
-                    Learner => member(Role::Learner),
-                    Corrupt => blaming(replica(id, Role::Joining, None), &[id]),
-                    MissedRestore => of_cluster(follower(id), "old"),
-                }
-            };
-            let steps = assess(&(1..).zip(states).map(report).collect::<Vec<_>>(), None, &ready()).next_steps;
-            let cured = steps.iter().map(|step| {
-                let (id, cures): (_, &[State]) = match *step {
-                    NextStep::Start(ref all) if let [Process::Replica(id), ..] = all[..] => (id, &[Down]),
-                    NextStep::Resume(Process::Replica(id)) => (id, &[Paused]),
-                    NextStep::Restart(Process::Replica(id)) => (id, &[Silent]),
-                    NextStep::Heal(id) => (id, &[Isolated]),
-                    NextStep::Replace(id) if leader.is_some() => (id, &[Empty, Learner]),
-                    NextStep::ReplaceCorrupt(id) if leader.is_some() => (id, &[Corrupt]),
-                    NextStep::ReplaceOld(id, _) if leader.is_some() => (id, &[MissedRestore]),
-                    _ => panic!("{step:?} cannot help in {states:?}"),
-                };
-                assert!(cures.contains(&states[id as usize - 1]), "{step:?} in {states:?}");
-                id as usize - 1
-            });
-            let first = *cured.collect::<Vec<_>>().first().unwrap_or_else(|| panic!("no step in {states:?}"));
-            states[first] = Works;
-        }
     }
 }
 

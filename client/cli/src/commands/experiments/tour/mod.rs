@@ -77,7 +77,7 @@ use crate::{
     api::{
         admin::Replica,
         catch_up, election,
-        health::{permitted_overview, wait_healthy},
+        health::{permitted_overview, voters, wait_healthy},
     },
     context::Context,
     load::record::Record,
@@ -149,9 +149,9 @@ pub async fn run(context: &Context, args: TourArgs) -> Result<()> {
     if !args.yes && !stdin().is_terminal() {
         bail!(CliError::new(Exit::Usage, "standard input is not a terminal; add --yes to run the tour without pauses"));
     }
-    let replicas = Replica::all(&context.cluster()?, context.frontend.caller());
+    let replicas = voters(Replica::all(&context.cluster()?, context.frontend.caller())).await;
     let count = replicas.len();
-    ensure!(count >= REPLICAS_MIN, "the tour needs {REPLICAS_MIN} replicas, but the configuration has {count}");
+    ensure!(count >= REPLICAS_MIN, "the tour needs {REPLICAS_MIN} replicas, but the cluster has {count}");
     let guard = local_cluster(context, &args.cluster, &replicas).await?.map(FaultGuard::new);
     wait_healthy(context.printer, &replicas).await?;
     let tour = async |stocks: Vec<StockName>| {

@@ -26,11 +26,12 @@ use crate::{
 const EXAMPLES: &str = "\
 Examples:
   bazaar recover data/replica-1 --to recovered.backup
-  bazaar recover data/replica-? --to - | bazaar restore -
+  bazaar recover data/survivor --to - | bazaar restore -
 
 Use this if a majority of the replicas is lost or corrupt, if all addresses have changed, or to undo a restore. It \
 applies the newest log to the newest intact state and reports what may be missing. The source directories are not \
-modified. Pass the backup to 'bazaar restore'.
+modified. Pass the backup to 'bazaar restore'. That needs running replicas, and this command needs unused directories, \
+so follow the steps in docs/guides/backup.md, such as \"One survivor of three\".
 
 If entries are known to have existed but cannot be read, it exits with code 1. It then writes a file without them, but \
 nothing to stdout, so that a pipe cannot restore such a backup unseen.";

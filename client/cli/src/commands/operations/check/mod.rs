@@ -38,7 +38,7 @@ use crate::{
         OUTAGE_TIMEOUT,
         admin::{Replica, must_be_permitted, stocks_at},
         frontend::{Frontend, explained},
-        health::{must_be_connected, overview},
+        health::{must_be_connected, overview, voters},
     },
     context::Context,
     load::record::{Records, parse_records},
@@ -90,7 +90,7 @@ pub async fn rows(context: &Context, args: &CheckArgs) -> Result<Vec<Row>> {
     let (mut records, recorded_cluster) =
         args.records.as_deref().map_or_else(|| Ok((Records::new(), None)), read_records)?;
     let frontend = &context.frontend;
-    let all = Replica::all(&config, frontend.caller());
+    let all = voters(Replica::all(&config, frontend.caller())).await;
     let counts = order_counts(frontend, &all).await?;
     let reachable: Vec<Replica> =
         all.iter().zip(&counts).filter(|(_, (_, count))| count.is_ok()).map(|(replica, _)| replica.clone()).collect();

@@ -12,7 +12,7 @@ mod replace;
 mod secure;
 mod start;
 
-use std::{collections::BTreeSet, os::unix::process::CommandExt};
+use std::os::unix::process::CommandExt;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use bazaar_protocol::ReplicaId;
@@ -28,8 +28,8 @@ use crate::{
     commands::operations::{status, status::StatusReport},
     context::Context,
     local_cluster::{
-        LocalArgs, LocalCluster, Name, Outcome, TARGETS, Target, Verb, command_line, credentials::Credentials,
-        processes, running_data,
+        LocalArgs, LocalCluster, LocalProcess, Name, Outcome, TARGETS, Target, Verb, command_line,
+        credentials::Credentials, processes, running_data,
     },
     output::{
         Report,
@@ -244,8 +244,7 @@ async fn act(cluster: &LocalCluster, verb: Verb, target: Target) -> Result<()> {
             FaultOutcome::Failover(failover) => report.steps = election::lines(&failover.steps, outcome.at),
             FaultOutcome::NoMajority(overview) => {
                 report.problem = Some(format!(
-                    "no majority is left: {} of {} replicas, but {} are needed to elect or commit\n\
-                     no candidate will appear: a replica first asks whether it could win (pre-vote)",
+                    "no majority is left: {} of {} replicas, but {} are needed to elect or commit",
                     overview.votes(),
                     overview.voters().len(),
                     overview.quorum()
@@ -307,15 +306,19 @@ async fn with_progress<T>(cluster: &LocalCluster, replica: Option<ReplicaId>, wo
 async fn stop(cluster: &LocalCluster) -> Result<String> {
     let directory = &cluster.directory;
     let _lock = if directory.exists()? { Some(directory.lock().await?) } else { None };
-    let names = cluster.context.cluster().map(|config| processes(&config, directory.frontends())).unwrap_or_default();
     let mut lines = Vec::new();
-    for name in names {
+    for name in configured(cluster) {
         lines.extend(cluster.must_not_run_by_hand(name).await.err().map(|why| why.to_string()));
     }
     if cluster.stop_all().await? > 0 {
         lines.insert(0, "stopped".into());
     }
     Ok(if lines.is_empty() { not_running(cluster) } else { lines.join("\n") })
+}
+
+/// The configured processes; none if the configuration is invalid.
+fn configured(cluster: &LocalCluster) -> Vec<Name> {
+    cluster.context.cluster().map(|config| processes(&config, cluster.directory.frontends())).unwrap_or_default()
 }
 
 /// Stops the cluster and deletes its data. Unless `is_confirmed` is set, it asks the user first. Returns a message for
@@ -335,6 +338,13 @@ async fn reset(cluster: &LocalCluster, is_confirmed: bool) -> Result<String> {
     // A restored cluster that was never started has no directory for the lock file yet, so create the directory.
     directory.make()?;
     let _lock = directory.lock().await?;
+    for name in configured(cluster) {
+        match cluster.must_not_run_by_hand(name).await {
+            // It has no data, but it is in the way of the next cluster.
+            Err(why) if matches!(name, Name::Frontend(_)) => print_note(&why.to_string()),
+            checked => checked.context("nothing was stopped or deleted")?,
+        }
+    }
     cluster.stop_all().await?;
     let was_secure = Credentials::of(directory).is_some();
     if directory.clear()? == 0 {
@@ -359,61 +369,30 @@ fn not_running(cluster: &LocalCluster) -> String {
     }
 }
 
-/// One process of a local cluster in the status. `pid` is `None` if it is stopped, or was started by hand.
-#[derive(Debug, Serialize)]
-struct Process {
-    name: Name,
-    state: &'static str,
-    pid: Option<u32>,
-}
-
 /// The report of `bazaar cluster status`.
 #[derive(Debug, Serialize)]
 struct ClusterStatus {
-    processes: Vec<Process>,
-    /// The report of `bazaar status`, or `None` if nothing is running.
-    cluster: Option<StatusReport>,
+    /// The processes that exist.
+    processes: Vec<LocalProcess>,
+    cluster: StatusReport,
 }
 
 impl Report for ClusterStatus {
     fn to_text(&self, colour: bool) -> String {
-        let lines = self.processes.iter().map(|Process { name, state, pid }| match pid {
-            Some(pid) => format!("{name:<12} {state:<8} pid {pid}"),
-            None => format!("{name:<12} {state}"),
-        });
-        let processes = lines.collect::<Vec<_>>().join("\n");
-        self.cluster.iter().fold(processes, |text, cluster| format!("{text}\n\n{}", cluster.to_text(colour)))
+        self.cluster.to_text(colour)
     }
 }
 
-/// Prints whether each process is running, paused, isolated or stopped, followed by the report of `bazaar status`.
+/// Prints the report of `bazaar status` for the cluster in this data directory.
 async fn status(cluster: &LocalCluster) -> Result<()> {
-    let LocalCluster { context, directory, .. } = cluster;
-    let config = context.cluster()?;
-    let running = directory.all_running()?;
-    let configured = processes(&config, directory.frontends());
-    let names: BTreeSet<Name> = configured.into_iter().chain(running.keys().copied()).collect();
-    let overview = cluster.overview().await?;
-    let mut processes = Vec::new();
-    for name in &names {
-        let process = running.get(name);
-        let state = match process {
-            None if cluster.runs_by_hand(*name).await => "running (started by hand)",
-            None => "stopped",
-            Some(process) if process.is_paused()? => "paused",
-            Some(_) if name.replica().and_then(|id| overview.health(id)).is_some_and(|it| it.isolated) => "isolated",
-            Some(_) => "running",
-        };
-        processes.push(Process { name: *name, state, pid: process.map(|process| process.pid) });
-    }
-    if !directory.is_in_use()? {
-        context.printer.print(&ClusterStatus { processes, cluster: None });
+    if !cluster.directory.is_in_use()? {
         let start = hint::command("cluster start");
         bail!(CliError::new(Exit::Unavailable, format!("{}; start one with: {start}", not_running(cluster))));
     }
-    let report = context.printer.wait_for("all processes to respond", status::of_local(cluster)).await?;
+    let printer = cluster.context.printer;
+    let report = printer.wait_for("all processes to respond", status::of_local(cluster)).await?;
     let verdict = report.verdict();
-    context.printer.print(&ClusterStatus { processes, cluster: Some(report) });
+    printer.print(&ClusterStatus { processes: report.processes.clone(), cluster: report });
     verdict
 }
 

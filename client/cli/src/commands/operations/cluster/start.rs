@@ -3,7 +3,7 @@
 use std::{
     collections::{BTreeMap, HashSet},
     path::{Path, PathBuf},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use anyhow::{Result, bail, ensure};
@@ -21,11 +21,14 @@ use crate::{
     api::admin::Replica,
     commands::operations::status,
     context::Context,
-    local_cluster::{FRONTENDS_MAX, LocalCluster, Name, Running, Server, credentials::Credentials, processes},
+    local_cluster::{FRONTENDS_MAX, LocalCluster, Name, PAUSE, Running, Server, credentials::Credentials, processes},
     output::{Report, hint, terminal},
+    system::is_suspended,
 };
 
 const DASHBOARD_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a cluster whose processes all run may take to accept trades, for example because of an election.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
 const UNLISTED_SHOWN_MAX: usize = 10;
 
 #[derive(Debug, Default, Args)]
@@ -138,9 +141,12 @@ pub(super) async fn start(cluster: &LocalCluster, args: &StartArgs, scope: Scope
         );
     }
     servers.retain(|server| !running.contains_key(&server.name));
+    let mut suspended = Vec::new();
     for &name in &names {
-        if cluster.runs_by_hand(name).await {
-            terminal::print_note(&format!("{name} was started by hand, and keeps running"));
+        if let Some(pid) = cluster.pid_by_hand(name).await {
+            terminal::print_note(&format!("{name} was started by hand (pid {pid}), and is left alone"));
+            // A suspended process would only use up the timeout. The status says what to do about it.
+            suspended.extend(is_suspended(pid).then_some(name));
             servers.retain(|server| server.name != name);
         }
     }
@@ -161,7 +167,7 @@ pub(super) async fn start(cluster: &LocalCluster, args: &StartArgs, scope: Scope
         }
     }
     drop(lock);
-    let waits = names.iter().map(|name| cluster.wait_ready(*name, &config));
+    let waits = names.iter().filter(|name| !suspended.contains(name)).map(|name| cluster.wait_ready(*name, &config));
     let waiting = async {
         if directory.is_bootstrapped() {
             errors.extend(join_all(waits).await.into_iter().filter_map(Result::err));
@@ -227,11 +233,16 @@ async fn report(cluster: &LocalCluster, started: Vec<Name>) -> Result<StartRepor
     let LocalCluster { context, directory, .. } = cluster;
     let config = context.cluster()?;
     let caller = context.frontend.caller();
-    let status = status::of_local(cluster).await?;
-    let next_steps = status.steps_for_missing();
-    if !next_steps.is_empty() {
-        status.verdict()?;
-    }
+    let started_at = Instant::now();
+    let (status, next_steps) = loop {
+        let status = status::of_local(cluster).await?;
+        let next_steps = status.steps_for_missing();
+        if status.verdict().is_ok() || !next_steps.is_empty() || started_at.elapsed() > SETTLE_TIMEOUT {
+            break (status, next_steps);
+        }
+        tokio::time::sleep(PAUSE).await;
+    };
+    status.verdict()?;
     let urls = cluster.frontend_urls(&config).await?;
     // The dashboard can be disabled, so probe one of its files.
     let style = caller.get(format!("{}/ui/page.css", urls[0])).timeout(DASHBOARD_TIMEOUT).send().await;

@@ -18,11 +18,10 @@ pub(super) enum InitAction {
         cluster_id: ClusterId,
         /// The initial members that have stored the plan but have not started it.
         unfinished: Option<Unfinished>,
-        /// Replicas that belong to no cluster and lack this cluster's plan, because they got a new data directory
-        /// later.
+        /// Replicas that have neither the data nor the plan of this cluster.
         outsiders: Vec<ReplicaId>,
     },
-    /// A replica does not respond, and it might belong to a cluster. Retry later. The text identifies that replica.
+    /// It is not clear yet whether a cluster exists, or which one. Retry later. The text says why.
     Wait(String),
     /// The replicas are empty, but the catalog or a frontend remembers a cluster, so a new one must not be created. If
     /// that process has just been stopped, the replicas need a moment to notice it.
@@ -39,7 +38,12 @@ pub(super) struct Unfinished {
 }
 
 /// Decides what `bazaar init` should do. `views` has the response of each of the `replicas`, in the same order.
-pub(super) fn choose(replicas: &[ReplicaConfig], views: &[Result<BootstrapView, Failure>]) -> InitAction {
+/// `with_quorum` is the cluster that has a quorum among them, if any.
+pub(super) fn choose(
+    replicas: &[ReplicaConfig],
+    views: &[Result<BootstrapView, Failure>],
+    with_quorum: Option<&ClusterId>,
+) -> InitAction {
     let responded: Vec<&BootstrapView> = views.iter().flatten().collect();
     for (replica, view) in replicas.iter().zip(views) {
         if let Ok(view) = view
@@ -51,8 +55,15 @@ pub(super) fn choose(replicas: &[ReplicaConfig], views: &[Result<BootstrapView, 
             ));
         }
     }
-    if let Some(cluster_id) = responded.iter().find_map(|view| view.cluster_id.as_ref()) {
-        return finish(cluster_id, &responded);
+    let mut clusters = responded.iter().filter_map(|view| view.cluster_id.as_ref());
+    if let Some(cluster_id) = with_quorum.or_else(|| clusters.next()) {
+        return match clusters.find(|other| *other != cluster_id && with_quorum.is_none()) {
+            // A replica that is still starting may decide between them.
+            Some(other) => {
+                InitAction::Wait(format!("the replicas belong to different clusters, {cluster_id} and {other}"))
+            }
+            None => finish(cluster_id, &responded),
+        };
     }
     for (replica, view) in replicas.iter().zip(views) {
         if let Err(failure) = view {
@@ -76,13 +87,6 @@ pub(super) fn choose(replicas: &[ReplicaConfig], views: &[Result<BootstrapView, 
 
 /// Decides what is left to do when at least one replica already belongs to the cluster `cluster_id`.
 fn finish(cluster_id: &ClusterId, responded: &[&BootstrapView]) -> InitAction {
-    let other = responded.iter().find_map(|view| view.cluster_id.as_ref().filter(|other| *other != cluster_id));
-    if let Some(other) = other {
-        return InitAction::Fail(format!(
-            "the replicas belong to different clusters, {cluster_id} and {other}; start all of them with the data \
-             directories of one cluster"
-        ));
-    }
     // `prepared` returns a replica's stored plan if that plan is for this cluster. `waiting` lists the replicas that
     // belong to no cluster yet. Those with the plan must still begin, and the others are outsiders.
     let prepared = |view: &BootstrapView| view.prepared.clone().filter(|plan| plan.cluster_id == *cluster_id);
@@ -91,7 +95,8 @@ fn finish(cluster_id: &ClusterId, responded: &[&BootstrapView]) -> InitAction {
         ids: waiting().filter(|view| view.prepared.as_ref() == Some(&plan)).map(|view| view.id).collect(),
         plan,
     });
-    let outsiders = waiting().filter(|view| prepared(view).is_none()).map(|view| view.id).collect();
+    let is_outside = |view: &&&BootstrapView| view.cluster_id.as_ref() != Some(cluster_id) && prepared(view).is_none();
+    let outsiders = responded.iter().filter(is_outside).map(|view| view.id).collect();
     InitAction::Finish { cluster_id: cluster_id.to_owned(), unfinished, outsiders }
 }
 
@@ -154,7 +159,7 @@ mod tests {
     }
 
     fn action(views: [Result<BootstrapView, Failure>; 3]) -> InitAction {
-        choose(&replicas(), &views)
+        choose(&replicas(), &views, None)
     }
 
     /// The plan for three new replicas.
@@ -218,8 +223,12 @@ mod tests {
     }
 
     #[test]
-    fn replicas_of_two_clusters_or_at_wrong_addresses_are_rejected() {
-        assert!(matches!(action([Ok(member(1, "c")), Ok(member(2, "d")), Ok(member(3, "c"))]), InitAction::Fail(_)));
+    fn replicas_of_two_clusters_or_at_wrong_addresses_are_rejected_unless_one_has_a_quorum() {
+        let views = [Ok(member(1, "d")), Ok(member(2, "c")), Ok(member(3, "c"))];
+        assert!(matches!(action(views.clone()), InitAction::Wait(_)));
+        let cluster_id: ClusterId = "c".parse().unwrap();
+        let found = choose(&replicas(), &views, Some(&cluster_id));
+        assert_eq!(found, InitAction::Finish { cluster_id, unfinished: None, outsiders: vec![1] });
         assert!(matches!(action([Ok(waiting(1)), Ok(waiting(3)), Ok(waiting(2))]), InitAction::Fail(_)));
     }
 }

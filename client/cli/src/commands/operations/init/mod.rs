@@ -24,12 +24,15 @@ use futures::future::join_all;
 use serde::Serialize;
 
 use crate::{
-    api::admin::{Replica, must_be_permitted},
+    api::{
+        admin::{Replica, must_be_permitted},
+        health::overview,
+    },
     commands::{
         WAIT_S_MAX,
         operations::{
             init::action::{InitAction, Unfinished, choose},
-            ready,
+            ready, status,
         },
     },
     context::Context,
@@ -62,23 +65,14 @@ struct InitReport {
     cluster_id: ClusterId,
     /// Whether this call created the cluster, or finished an interrupted one.
     created: bool,
-    /// Replicas that wait with empty data directories and are not members.
+    /// Replicas that do not have the data of this cluster.
     outsiders: Vec<ReplicaId>,
 }
 
 impl Report for InitReport {
     fn to_text(&self, _colour: bool) -> String {
         let id = &self.cluster_id;
-        let mut text =
-            if self.created { format!("created cluster {id}") } else { format!("cluster {id} already exists") };
-        for id in &self.outsiders {
-            text += &format!(
-                "\nreplica {id} has a new data directory and does not vote; run {}, or {} if it was never a member",
-                hint::quoted(format!("members replace {id}")),
-                hint::quoted(format!("members add {id}"))
-            );
-        }
-        text
+        if self.created { format!("created cluster {id}") } else { format!("cluster {id} already exists") }
     }
 }
 
@@ -91,7 +85,8 @@ pub async fn run(context: &Context, args: InitArgs) -> Result<()> {
     let mut last_note = String::new();
     let mut all_respond_since = None;
     loop {
-        let views = join_all(replicas.iter().map(Replica::bootstrap_state)).await;
+        let (views, overview) =
+            tokio::join!(join_all(replicas.iter().map(Replica::bootstrap_state)), overview(&replicas));
         must_be_permitted(&views)?;
         if views.iter().all(Result::is_ok) {
             all_respond_since.get_or_insert_with(Instant::now);
@@ -100,7 +95,7 @@ pub async fn run(context: &Context, args: InitArgs) -> Result<()> {
         }
         let has_waited = all_respond_since.is_some_and(|since| since.elapsed() > OBSERVER_TIME);
         let hears_catalog = views.iter().flatten().any(|view| view.hears_catalog);
-        let action = choose(&config.replicas, &views);
+        let action = choose(&config.replicas, &views, overview.cluster_id().filter(|_| !overview.lacks_quorum()));
         // A decision that depends on whether a cluster has run here is uncertain until the replicas have had time to
         // hear from the catalog and the frontends.
         let is_uncertain = match action {
@@ -123,6 +118,9 @@ pub async fn run(context: &Context, args: InitArgs) -> Result<()> {
             action => match run_action(&replicas, action).await {
                 Ok(report) => {
                     context.printer.print(&report);
+                    if !report.outsiders.is_empty() {
+                        status::explain_outage(context).await;
+                    }
                     // Bundles start the frontends together with the replicas, so wait until a frontend is ready. In
                     // other setups, the frontends may start only after this command.
                     if report.created && context.has_bundle {
@@ -146,6 +144,9 @@ pub async fn run(context: &Context, args: InitArgs) -> Result<()> {
             },
         };
         if Instant::now() >= deadline {
+            if overview.cluster_id().is_some() {
+                status::explain_outage(context).await;
+            }
             let next = "start all processes, check that no firewall blocks this machine, then run this command again";
             let message = format!("cannot create the cluster: {why}; {next}");
             bail!(CliError::new(Exit::Unavailable, message));

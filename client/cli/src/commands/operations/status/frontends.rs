@@ -1,8 +1,8 @@
 //! The frontends in the status: those that the cluster knows, and those that the operator specifies.
 
 use bazaar_protocol::{
-    ErrorKind, ReplicaId,
-    status::health::{Absence, FrontendReport, Process},
+    ErrorKind,
+    status::health::{Absence, FrontendReport, Overview, Process},
 };
 use bazaar_runtime::Caller;
 use serde::Serialize;
@@ -34,14 +34,14 @@ pub(crate) enum FirstFrontend {
 
 /// Returns one row for each frontend. `asked` has the URLs that were asked directly, each with its response to `GET
 /// /readyz`. `known` has the frontends that the replicas and the catalog report. A frontend in both lists gets one row.
-/// `leader` is the replica that accepts trades, if any.
 pub(super) fn rows(
     caller: &Caller,
     first: FirstFrontend,
     asked: Vec<(String, Result<(), Failure>)>,
     mut known: Vec<FrontendReport>,
-    leader: Option<ReplicaId>,
+    overview: &Overview,
 ) -> Vec<FrontendRow> {
+    let leader = overview.ready_leader().map(|leader| leader.id);
     let mut rows = Vec::new();
     let address_of = |url: &str| url.split_once("://").map_or(url, |(_, address)| address).to_owned();
     let is_asked = |report: &FrontendReport| asked.iter().any(|(url, _)| address_of(url) == report.address);
@@ -64,7 +64,9 @@ pub(super) fn rows(
             Ok(()) => report.accepts_trades = true,
             Err(failure) => {
                 let reason = reason(failure);
+                report.is_foreign = matches!(failure, Failure::Api(it) if overview.disowns(it.cluster_id.as_ref()));
                 let (problem, other_end) = match (failure.kind(), leader) {
+                    _ if report.is_foreign => ("it belongs to another cluster".into(), None),
                     (Some(ErrorKind::CatalogUnavailable), _) => (reason, Some(Process::Catalog)),
                     (Some(ErrorKind::NoLeader | ErrorKind::NoQuorum), Some(id)) => {
                         (format!("cannot trade through replica {id}: {reason}"), Some(Process::Replica(id)))
@@ -100,7 +102,8 @@ mod tests {
     fn a_host_needs_no_frontend_of_its_own() {
         let shown = |first, response, known: &[&str]| {
             let known = known.iter().map(|address| FrontendReport::new(address, None)).collect();
-            let rows = rows(&Caller::new(), first, vec![("http://own:1".into(), response)], known, None);
+            let rows =
+                rows(&Caller::new(), first, vec![("http://own:1".into(), response)], known, &Overview::new(Vec::new()));
             rows.iter().map(|row| format!("{} {}", row.report.address, row.report.accepts_trades)).collect::<Vec<_>>()
         };
         assert_eq!(shown(Guessed, Err(Failure::Refused(String::new())), &["a:1"]), ["a:1 true"]);

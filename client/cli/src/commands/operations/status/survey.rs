@@ -21,7 +21,7 @@ use crate::{
         health::{self, absence, reason, settled},
     },
     context::Context,
-    local_cluster::{LocalCluster, Name},
+    local_cluster::{LocalCluster, LocalProcess, Name},
 };
 
 /// The responses of all processes. `replicas`, `digests` and the overview's reports are in the same order.
@@ -36,6 +36,8 @@ pub(super) struct Survey {
     /// Why the catalog is not ready, or `None` if it is ready.
     pub(super) catalog: Option<CatalogProblem>,
     pub(super) frontends: Vec<FrontendRow>,
+    /// Empty unless the cluster is local.
+    pub(super) processes: Vec<LocalProcess>,
 }
 
 impl Survey {
@@ -48,7 +50,8 @@ impl Survey {
         more_frontends: &[String],
     ) -> Self {
         let caller = context.frontend.caller();
-        let is_paused = |name| local.is_some_and(|local| local.is_paused(name));
+        let processes = if let Some(local) = local { local.processes(config).await } else { Vec::new() };
+        let is_paused = |name| processes.iter().any(|it| it.name == name && it.paused);
         let mut replicas = Replica::all(config, caller);
         replicas.iter_mut().for_each(|replica| replica.is_paused = is_paused(Name::Replica(replica.id)));
         let catalog_url = caller.url(&config.catalog.service, "");
@@ -82,7 +85,7 @@ impl Survey {
             let others = join_all(urls.filter(|url| asked.iter().all(|(known, _)| known != url)).map(ask)).await;
             asked.extend(others);
         }
-        let mut frontends = frontends::rows(caller, first, asked, known, leader);
+        let mut frontends = frontends::rows(caller, first, asked, known, &overview);
         if first == FirstFrontend::Guessed && is_refused {
             // The replicas rejected our credentials, so we do not know where frontends should run. Do not report a
             // frontend as stopped only because none runs at the guessed URL.
@@ -93,7 +96,7 @@ impl Survey {
         for row in frontends.iter_mut().filter(|row| row.report.absence.is_some() && is_paused(row.name)) {
             row.report.absence = Some(Absence::Paused);
         }
-        Self { replicas, overview, digests, digest_number, members, catalog, frontends }
+        Self { replicas, overview, digests, digest_number, members, catalog, frontends, processes }
     }
 
     /// The name of a process in the table, which is also its name for `bazaar cluster`.

@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bazaar_protocol::{
     api::Health,
-    status::health::{Blocker, NextStep, Overview, Process},
+    status::health::{Blocker, NextStep, Overview, Process, ReplicaReport},
 };
 
 use super::survey::Survey;
 use crate::{
     api::admin::Replica,
-    local_cluster::{LocalCluster, Name, Verb, command_line},
+    local_cluster::{LocalCluster, LocalProcess, Name, Verb, command_line},
     output::hint,
 };
 
@@ -18,17 +18,31 @@ use crate::{
 pub(super) fn advice(step: &NextStep, survey: &Survey, local: Option<&LocalCluster>) -> String {
     let name = |process: &Process| survey.name(process);
     let what = step.sentence(|process| name(process).to_string());
-    let controls = |name| local.is_some_and(|local| local.controls(name));
+    let find = |name| survey.processes.iter().find(|it| it.name == name);
+    let controls = |name| find(name).is_some_and(|it| !it.by_hand);
     // If the replicas run on other directories, `bazaar cluster start` would start a second cluster beside them.
     let can_start = hint::is_local() && (local.is_some() || survey.overview.healths().next().is_none());
+    // A reset deletes all orders, so it is offered only if the directories that it would delete have none.
+    let is_empty =
+        |it: &ReplicaReport| controls(Name::Replica(it.id)) && it.health.as_ref().is_ok_and(Health::has_no_data);
+    let can_reset =
+        local.is_some_and(|it| it.directory.is_bootstrapped()) && survey.overview.reports().iter().all(is_empty);
     let command = match step {
         NextStep::Start(_) if can_start => hint::command("cluster start").to_string(),
-        NextStep::Restart(process) if controls(name(process)) => command_line(Verb::Restart, name(process)),
+        NextStep::Restart(process) | NextStep::RestartForeign(process) | NextStep::Resume(process)
+            if let Some(LocalProcess { name, pid, by_hand, .. }) = find(name(process)) =>
+        {
+            match (step, by_hand) {
+                (NextStep::Resume(_), true) => format!("kill -CONT {pid}"),
+                (NextStep::Resume(_), false) => command_line(Verb::Resume, *name),
+                (_, true) => return format!("{what} by hand (pid {pid})"),
+                (_, false) => command_line(Verb::Restart, *name),
+            }
+        }
         NextStep::Start(_) | NextStep::Restart(_) if hint::is_local() => return format!("{what} by hand, as before"),
         NextStep::Start(_) | NextStep::Restart(_) => return format!("{what} {}", hint::BY_THE_GUIDE),
-        NextStep::Resume(process) => command_line(Verb::Resume, name(process)),
         NextStep::Heal(id) => command_line(Verb::Heal, Name::Replica(*id)),
-        NextStep::Init | NextStep::FindLostCluster if local.is_some_and(|it| it.directory.is_bootstrapped()) => {
+        NextStep::Init | NextStep::FindLostCluster if can_reset => {
             let reset = hint::command("cluster reset");
             return format!("if the replicas' data is gone, restore a backup, or start over with: {reset}");
         }
@@ -61,9 +75,8 @@ pub(super) async fn fault(
     if survey.overview.healths().any(|other| other.binary_version > health.binary_version) {
         return Some(format!("replica {id} runs an older release than the others"));
     }
-    // Report no fault for an isolated replica. The cluster summary already mentions the isolation, and the
-    // replica's other problems follow from that.
-    if health.isolated {
+    // Report no fault for an isolated, empty or removed replica. It has its own step, which solves its other problems.
+    if health.isolated || health.has_no_data() || survey.overview.is_removed(health) {
         return None;
     }
     // Prefer the leader's description of the problem, unless the replica is corrupt. In that case the leader knows only
@@ -81,7 +94,7 @@ pub(super) async fn fault(
     // Without a quorum no replica is ready, and the cluster summary gives the cause. So report only a
     // corrupt replica in that case.
     let lacks_quorum = matches!(blocker, Some(Blocker::Quorum | Blocker::Stalled | Blocker::LostCluster));
-    if health.ready || health.has_no_data() || (lacks_quorum && !health.has_unusable_data()) {
+    if health.ready || (lacks_quorum && !health.has_unusable_data()) {
         return None;
     }
     Some(format!("replica {id} is not ready: {}", replica.ready().await.err()?))
