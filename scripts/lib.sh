@@ -266,7 +266,7 @@ test_threads() { echo "${RUST_TEST_THREADS:-$(fit_in_memory $(($(processors) * $
 build() {
   local quiet=(--quiet)
   if [ ! -x "$bin/bazaar" ]; then
-    local duration='5 to 17 minutes'
+    local duration='5 to 20 minutes'
     [ "${profile[0]}" = --release ] || duration='about half an hour'
     echo "downloading and building; the first time, this takes $duration on two cores with Linux" >&2
     # Show the progress.

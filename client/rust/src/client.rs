@@ -15,7 +15,7 @@ use std::{
 };
 
 use bazaar_protocol::{
-    Attempt,
+    Attempt, ClusterId,
     api::{Data, headers},
 };
 use bazaar_shop::IdempotencyKey;
@@ -133,7 +133,7 @@ struct Frontends {
 #[derive(Clone)]
 pub struct Bazaar {
     frontends: Arc<Frontends>,
-    pub(crate) cluster: Option<Arc<str>>,
+    pub(crate) cluster: Option<ClusterId>,
     pub(crate) accepts_stale: bool,
     /// A feed has a dedicated connection and does not wait for other calls.
     is_for_feed: bool,
@@ -177,8 +177,8 @@ impl Bazaar {
     /// another cluster responds, for example after a restore, order reads, returns and confirmations with a version
     /// fail, because the same number may mean something else there.
     #[must_use]
-    pub fn of_cluster(&self, cluster_id: Option<&str>) -> Self {
-        Self { cluster: cluster_id.map(Into::into), ..self.clone() }
+    pub fn of_cluster(&self, cluster_id: Option<&ClusterId>) -> Self {
+        Self { cluster: cluster_id.cloned(), ..self.clone() }
     }
 
     /// Returns a clone whose stock reads accept stale values, and so also work while the catalog is down.

@@ -159,7 +159,7 @@ impl Bazaar {
     /// assert_eq!(bazaar.get_stock(name).await?.held, 2);
     ///
     /// let paid = ConfirmBody::new(hold.version);
-    /// let same_cluster = bazaar.of_cluster(hold.cluster_id.as_deref());
+    /// let same_cluster = bazaar.of_cluster(hold.cluster_id.as_ref());
     /// let basket = same_cluster.confirm_basket(&"confirm/payment-4".parse()?, hold.id, &paid).await?;
     /// assert_eq!(basket.state, BasketState::Confirmed);
     /// # Ok(()) }

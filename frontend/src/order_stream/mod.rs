@@ -1,4 +1,4 @@
-//! StreamHub new events to clients: either all events of the shop, or only the orders among them.
+//! Streams new events to clients: either all events of the shop, or only the orders among them.
 //!
 //! A thousand clients may follow the same events, and must not cause a thousand reads at the leader. So one [`poller`]
 //! reads new events from the leader into a [`ring`] buffer, and every [`subscription`] sends them from there. A
@@ -93,7 +93,7 @@ impl StreamHub {
         }
     }
 
-    /// StreamHub the orders after a cursor, or only new orders if there is no cursor. The stream ends when `may_read`
+    /// Streams the orders after a cursor, or only new orders if there is no cursor. The stream ends when `may_read`
     /// returns false.
     ///
     /// # Errors

@@ -124,6 +124,7 @@ impl Index {
     /// Brings the index up to `end`, and returns true. Returns false if the index is so far behind that a query should
     /// not wait for it.
     pub(super) fn catch_up(&self, db: &StateDb, end: Progress) -> Result<bool, Fault> {
+        // The limits are named after orders, because nearly all events are orders. They count the other events too.
         for _ in 0..=LAG_ORDERS_MAX / STEP_ORDERS_MAX as u64 {
             match end.events.saturating_sub(progress(db)?.events) {
                 0 => return Ok(true),

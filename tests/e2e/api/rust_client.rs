@@ -165,9 +165,9 @@ async fn each_operation_of_the_rust_client_works_and_has_typed_errors() -> Resul
     );
     let reused = bazaar.create_order(&order.key, &buy(1)?).await.unwrap_err();
     ensure!(matches!(reused, Error::Failed(_)) && reused.kind() == Some(ErrorKind::KeyReused), "{reused:?}");
-    let restored = bazaar.of_cluster(Some("another")).get_order(order.number).await.unwrap_err();
+    let restored = bazaar.of_cluster(Some(&"another".parse()?)).get_order(order.number).await.unwrap_err();
     ensure!(restored.kind() == Some(ErrorKind::WrongCluster), "{restored:?}");
-    let own = bazaar.of_cluster(order.cluster_id.as_deref());
+    let own = bazaar.of_cluster(order.cluster_id.as_ref());
     own.return_order(&new_key(), order.number, &ReturnBody::default()).await?;
     ensure!(own.get_order(order.number).await?.returned == Some(2));
 

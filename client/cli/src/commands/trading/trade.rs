@@ -180,7 +180,7 @@ impl Report for Changed<'_, OrderView> {
 /// Runs `bazaar return`: returns all or part of a buy.
 pub async fn return_order(context: &Context, args: ReturnArgs) -> Result<()> {
     let change = Change::new(args.key);
-    let frontend = context.frontend.of_cluster(args.number.cluster.as_deref());
+    let frontend = context.frontend.of_cluster(args.number.cluster.as_ref());
     // The server restocks by default. So send `restock: false` with `--no-restock`, and otherwise omit the field.
     let body = ReturnBody { quantity: args.quantity, restock: args.no_restock.then_some(false) };
     let request = frontend.return_order(&change.key, args.number.number, &body);

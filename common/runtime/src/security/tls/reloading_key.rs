@@ -94,7 +94,11 @@ impl KeyFiles {
         ParsedCertificate::try_from(&chain[0]).with_context(invalid)?;
         expiry::not_after(&chain[0]).with_context(invalid)?;
         self.require_identity(&chain[0])?;
-        let pair = CertifiedKey::from_der(chain, private, &provider())
+        let key = provider().key_provider.load_private_key(private).with_context(|| {
+            format!("the private key {key_file} is invalid or of an unsupported type; use P-256, P-384, Ed25519 or RSA")
+        })?;
+        let pair = CertifiedKey::new(chain, key);
+        pair.keys_match()
             .with_context(|| format!("the private key {key_file} does not match the certificate {certificate}"))?;
         Ok(Arc::new(pair))
     }

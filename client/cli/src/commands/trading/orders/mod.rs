@@ -165,7 +165,7 @@ pub async fn show(context: &Context, args: OrderArgs) -> Result<()> {
         (Some(key), _) => context.wait_for(frontend.get_order_by_key(key)).await.map(|reply| reply.data),
         (None, number) => {
             let ClusterNumber { number, cluster } = number.expect("the number is required without --key");
-            let order = context.wait_for(frontend.of_cluster(cluster.as_deref()).get_order(number)).await;
+            let order = context.wait_for(frontend.of_cluster(cluster.as_ref()).get_order(number)).await;
             order.map(|reply| KeyOutcome::Order(reply.data))
         }
     };
@@ -196,7 +196,7 @@ pub async fn run(context: &Context, args: OrdersArgs) -> Result<()> {
             leader => leader.ok().and_then(|leader| leader.data.cluster_id),
         },
     };
-    let frontend = context.frontend.of_cluster(cluster_id.as_deref());
+    let frontend = context.frontend.of_cluster(cluster_id.as_ref());
     if args.events {
         return events::list(context, &frontend, &args, cluster_id).await;
     }

@@ -201,7 +201,7 @@ pub(super) async fn run(context: &Context, args: &ImportArgs) -> Result<()> {
         if let Some((name, reason)) = report.rejected.first_key_value() {
             bail!(invalid(format!("{name}: {reason}; --dry-run lists all such stocks")));
         }
-        let work = report.apply(caller, &target, cluster.as_deref(), changes, purpose);
+        let work = report.apply(caller, &target, cluster.as_ref(), changes, purpose);
         context.printer.wait_for("all stocks to be imported", work).await?;
     }
     context.printer.print(&report);
@@ -275,7 +275,7 @@ impl ImportReport {
         &mut self,
         caller: &Caller,
         target: &ChangeTarget,
-        cluster: Option<&str>,
+        cluster: Option<&bazaar_protocol::ClusterId>,
         changes: Vec<Listing>,
         purpose: Purpose,
     ) -> Result<()> {
