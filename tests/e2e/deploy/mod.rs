@@ -223,7 +223,7 @@ async fn a_replica_without_its_volume_starts_and_does_not_vote() -> Result<()> {
     // The init service may have run before the replica responded.
     let output = project.bazaar(&["init"]).await?;
     let id = wiped.rsplit('-').next().context("the replica has no number")?;
-    ensure!(output.contains("already exists"), "{output}");
+    ensure!(output.contains("already exists") && output.contains(&format!("members replace {id}")), "{output}");
 
     // With its vote, the other follower would become the leader without the current one.
     project.kill(&leader).await?;
