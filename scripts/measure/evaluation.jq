@@ -73,4 +73,4 @@ $ bazaar workload --all-stocks --clients 5 --prob 0.4
 $ bazaar failover --all-stocks --clients 5 --victim random --rounds \($failover.rounds | length)
 \($failover_text)```
 
-`FROM` and `TO` are the leader before and after the crash. `TOTAL MS` is the time around the election in which no trade at all got a response; a single trade can take longer. It starts at the last response before the crash, and so does `DETECT`; the timeline starts at the crash itself. If a follower was killed, it is the longest such time. The median in the last line covers all rounds, also those that killed a follower."
+`FROM` and `TO` are the leader before and after the crash. `PAUSE MS` is the time around the election in which no trade at all got a response; a single trade can take longer. It starts at the last response before the crash, whereas the timeline starts at the crash itself. If a follower was killed, it is the longest such time. The median in the last line covers all rounds, also those that killed a follower."

@@ -185,10 +185,9 @@ fn the_crash_of_a_leader_or_follower_causes_no_errors() -> Result<()> {
         ensure!(report["rounds"].as_array().is_some_and(|rounds| rounds.len() == 1), "{report}");
         let round = &report["rounds"][0];
         ensure!(report["ok"] == true && (round["victim"] == round["leader"]) == (victim != "follower"), "{report}");
-        let parts = ["detect_ms", "elect_ms", "first_commit_ms", "re_route_ms"].map(|part| round[part].as_f64());
-        let sum: Option<f64> = parts.into_iter().sum();
-        let is_whole = sum.zip(round["total_ms"].as_f64()).is_some_and(|(sum, total)| (sum - total).abs() < 0.01);
-        ensure!(is_whole == (round["successor"] != round["leader"]), "{round}");
+        ensure!(round["total_ms"].as_f64().is_some_and(|pause_ms| pause_ms > 0.0), "{round}");
+        let has_timeline = round["steps"].as_array().is_some_and(|steps| !steps.is_empty());
+        ensure!(has_timeline == (round["successor"] != round["leader"]), "{round}");
     }
     cluster.wait_healthy()?;
     stocks_are_untouched(&cluster)

@@ -1,9 +1,8 @@
 //! `bazaar failover`: takes replicas out of service under load, measures what clients notice, and verifies all data.
 //!
 //! The command runs in *rounds*. In each round, clients trade without retries while one replica, the *victim*, fails
-//! and rejoins. The result of a round is the pause between two acknowledged trades that contains the election. The
-//! replicas' events break that pause down by failover step. If there was no election, the result is the longest pause
-//! during the fault.
+//! and rejoins. The result of a round is the pause between two acknowledged trades that contains the election. If
+//! there was no election, the result is the longest pause during the fault.
 
 use std::{ops::RangeInclusive, path::PathBuf, time::Duration};
 
@@ -11,7 +10,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use bazaar_protocol::{
     ReplicaId,
     status::{
-        failover::{Failover, Gap, UnixMs},
+        failover::{Failover, UnixMs},
         summary::Spread,
     },
 };
@@ -42,7 +41,7 @@ use crate::{
         chart::{Chart, Period, Series, svg_file},
         counted,
         exit::{CliError, Exit},
-        hint, make_directory, or_dash,
+        hint, make_directory,
         terminal::live_line,
         verdicts::CheckReport,
         wrapped, write_file, write_json,
@@ -89,12 +88,8 @@ Requires a cluster started with 'bazaar cluster start'. Clients look up and trad
 retries. The victim is restored in each round, even after Ctrl-C. The exit code is 0 only if no request failed, no \
 order was lost and all copies of the data agree.
 
-TOTAL MS is the gap between acknowledged trades around the election. The next columns break it down, in milliseconds:
-  DETECT    until a replica detects the leader failure and starts an election
-  ELECT     until that replica is elected
-  COMMIT    until the new leader commits its first log entry and accepts trades
-  RE-ROUTE  until the frontend finds the new leader and a trade is acknowledged
-If the leader does not change, TOTAL MS is the longest pause during the fault and the other four show '-'.";
+PAUSE MS is the time between two acknowledged trades around the election. If the leader does not change, it is the \
+longest such time during the fault.";
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
@@ -131,17 +126,14 @@ struct Round {
     leader: ReplicaId,
     /// The leader during the fault. If the victim was a follower, this is normally the same replica as before.
     successor: ReplicaId,
-    /// The pause caused by the fault, and its breakdown.
-    #[serde(flatten)]
-    gap: Gap,
+    /// The pause caused by the fault: from the last response before it to the first one after it.
+    total_ms: f64,
     /// The steps of the election, if there was one.
     steps: Vec<election::TimedStep>,
     /// The longest pause while the victim was out of service. It can have another cause, such as a slow disk.
     longest_pause_ms: f64,
     /// When the fault and the victim's recovery started, in seconds since the start of the round.
     fault_window_s: (f64, f64),
-    /// The number of seconds from the fault until the cluster was healthy again.
-    away_s: f64,
     /// The number of lookups and trades that failed.
     failed: u64,
     clients: LoadReport,
@@ -163,18 +155,13 @@ struct FailoverReport {
 }
 
 impl Round {
-    /// This round's row in the results table. Without an election, the breakdown columns show `-`.
+    /// This round's row in the results table.
     fn row(&self) -> ResultRow {
-        let millis = |value: Option<f64>| or_dash(value.map(|value| format!("{value:.1}")));
         ResultRow::default()
             .cell("VICTIM", self.victim)
             .cell("FROM", self.leader)
             .cell("TO", self.successor)
-            .cell("TOTAL MS", millis(Some(self.gap.total_ms)))
-            .cell("DETECT", millis(self.gap.detect_ms))
-            .cell("ELECT", millis(self.gap.elect_ms))
-            .cell("COMMIT", millis(self.gap.first_commit_ms))
-            .cell("RE-ROUTE", millis(self.gap.re_route_ms))
+            .cell("PAUSE MS", format!("{:.1}", self.total_ms))
             .cell("TRADES", self.clients.accepted)
             .cell("ERRORS", self.failed)
     }
@@ -217,11 +204,11 @@ impl Report for FailoverReport {
     fn to_text(&self, colour: bool) -> String {
         let mut rounds = results_table(self.rounds.iter().map(Round::row), colour);
         let elections = (1..).zip(&self.rounds).filter(|(_, round)| !round.steps.is_empty());
-        for (number, round) in elections.clone().filter(|(_, round)| round.longest_pause_ms > round.gap.total_ms) {
+        for (number, round) in elections.clone().filter(|(_, round)| round.longest_pause_ms > round.total_ms) {
             let longest = round.longest_pause_ms;
             rounds += &format!("\nround {number} had a longer pause of {longest:.1} ms, which was not the failover");
         }
-        let slowest = elections.max_by(|(_, one), (_, other)| one.gap.total_ms.total_cmp(&other.gap.total_ms));
+        let slowest = elections.max_by(|(_, one), (_, other)| one.total_ms.total_cmp(&other.total_ms));
         if let Some((number, round)) = slowest {
             let steps = election::text(&round.steps);
             rounds += &format!("\n\nthe slowest failover, in round {number}, counted from the fault:\n{steps}");
@@ -269,15 +256,12 @@ pub async fn run(context: &Context, args: FailoverArgs) -> Result<()> {
     Ok(())
 }
 
-/// Returns the pause caused by a fault, and the length of the longest pause during the `fault`. `None` if no trade
-/// was acknowledged afterwards.
-fn pauses(clients: &LoadReport, fault: RangeInclusive<UnixMs>, failover: Option<&Failover>) -> Option<(Gap, f64)> {
-    let (begin, end) = clients.longest_pause(fault)?;
-    let gap = match failover {
-        Some(failover) => failover.split(clients.longest_pause(failover.election())?),
-        None => Gap { total_ms: end - begin, ..Gap::default() },
-    };
-    Some((gap, end - begin))
+/// Returns the pause caused by a fault, and the longest pause during the `fault`, both in milliseconds. `None` if no
+/// trade was acknowledged afterwards.
+fn pauses(clients: &LoadReport, fault: RangeInclusive<UnixMs>, failover: Option<&Failover>) -> Option<(f64, f64)> {
+    let longest_in = |period| clients.longest_pause(period).map(|(begin, end)| end - begin);
+    let cause = failover.map_or(fault.clone(), Failover::election);
+    longest_in(cause).zip(longest_in(fault))
 }
 
 /// State shared by all rounds of a `bazaar failover` run.
@@ -306,7 +290,7 @@ impl Experiment<'_> {
         let all_data = check::CheckArgs { records: Some(self.records.clone()), allow_unreachable: false };
         let comparison = CheckReport::new(check::rows(self.context, &all_data).await?);
         progress.finish_and_clear();
-        let gaps = Spread::of(rounds.iter().map(|round| round.gap.total_ms)).expect("there is at least one round");
+        let gaps = Spread::of(rounds.iter().map(|round| round.total_ms)).expect("there is at least one round");
         let how = self.args.how;
         let failed = rounds.iter().map(|round| round.failed).sum();
         Ok(FailoverReport { how, rounds, median_ms: gaps.median, max_ms: gaps.max, failed, comparison })
@@ -337,19 +321,18 @@ impl Experiment<'_> {
         let fault_window_s = (seconds(fault_at), seconds(load.now_ms()));
         self.guard.restore(victim.id).await?;
         wait_healthy(self.context.printer, &self.replicas).await?;
-        let away_s = (load.now_ms() - fault_at).round() / 1_000.0;
         sleep(HEALTHY_TIME).await;
         let clients = load.stop().await?;
-        let (gap, longest_pause_ms) = pauses(&clients, fault, failover.as_ref()).context("trades did not resume")?;
+        let (total_ms, longest_pause_ms) =
+            pauses(&clients, fault, failover.as_ref()).context("trades did not resume")?;
         Ok(Round {
             victim: victim.id,
             leader,
             successor: failover.as_ref().map_or(leader, |failover| failover.leader),
-            gap,
+            total_ms,
             steps: failover.map(|failover| election::lines(&failover.steps, fault_at)).unwrap_or_default(),
             longest_pause_ms,
             fault_window_s,
-            away_s,
             failed: clients.failed(),
             clients,
         })
@@ -412,19 +395,18 @@ mod tests {
             followers: [].into(),
             steps: vec![],
         };
-        let (gap, longest_ms) = pauses(&clients, 100.0..=1_200.0, Some(&failover)).unwrap();
-        assert_eq!((gap.total_ms, gap.detect_ms, longest_ms), (20.0, Some(10.0), 700.0));
-        assert_eq!(pauses(&clients, 100.0..=1_200.0, None).unwrap().0, Gap { total_ms: 700.0, ..Gap::default() });
+        let (total_ms, longest_ms) = pauses(&clients, 100.0..=1_200.0, Some(&failover)).unwrap();
+        assert_eq!((total_ms, longest_ms), (20.0, 700.0));
+        assert_eq!(pauses(&clients, 100.0..=1_200.0, None).unwrap().0, 700.0);
 
         let round = Round {
             victim: 3,
             leader: 3,
             successor: 2,
-            gap,
+            total_ms,
             steps: Vec::new(),
             longest_pause_ms: longest_ms,
             fault_window_s: (0.1, 1.2),
-            away_s: 1.1,
             failed: 0,
             clients,
         };

@@ -35,8 +35,6 @@ use std::{
     ops::RangeInclusive,
 };
 
-use serde::{Deserialize, Serialize};
-
 pub use self::catch_up::CatchUp;
 use super::{
     events::{CaughtUp, EventDetails, HealthCheck, RaftEvent, Refusal},
@@ -364,22 +362,6 @@ impl Failover {
         self.elected - had_quorum.map_or(began, |at| at.max(began))
     }
 
-    /// Splits the trading pause that this failover caused into its phases. A client can see a response from the old
-    /// leader late, so a step may seem to lie outside of the pause. The part before or after it is then 0.
-    pub fn split(&self, (begin, end): (UnixMs, UnixMs)) -> Gap {
-        let election = self.election();
-        let [noticed, elected, ready] =
-            [self.caused().unwrap_or(*election.start()), self.elected, self.ready().unwrap_or(self.elected)]
-                .map(|at| at.clamp(begin, end));
-        Gap {
-            total_ms: end - begin,
-            detect_ms: Some(noticed - begin),
-            elect_ms: Some(elected - noticed),
-            first_commit_ms: Some(ready - elected),
-            re_route_ms: Some(end - ready),
-        }
-    }
-
     /// Adds the cause, the candidacies, the votes and their result.
     fn add_election(&mut self, history: &History<'_>) {
         let terms = self.old_term + 1..=self.term;
@@ -533,22 +515,6 @@ fn has_caused_election(history: &History<'_>, leader: ReplicaId, transfer: &Raft
         matches!(event.details, StoodForElection | Started { .. } | LeaderLost { .. })
     });
     !has_failed && first_of_successor.is_some_and(|event| event.details == EventDetails::StoodForElection)
-}
-
-/// A period without trade responses, in milliseconds. The four parts add up to the total. They are `None` if the leader
-/// did not change.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
-pub struct Gap {
-    /// From the last response before the pause to the first one after it.
-    pub total_ms: f64,
-    /// From the last response until a replica noticed that it should start an election.
-    pub detect_ms: Option<f64>,
-    /// From then until a replica was elected.
-    pub elect_ms: Option<f64>,
-    /// From the election until the new leader had committed an entry of its own term.
-    pub first_commit_ms: Option<f64>,
-    /// From that commit until the first trade response.
-    pub re_route_ms: Option<f64>,
 }
 
 #[cfg(test)]

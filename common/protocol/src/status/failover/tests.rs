@@ -147,14 +147,6 @@ fn each_failover_has_only_its_own_steps() {
 }
 
 #[test]
-fn the_parts_of_a_pause_add_up_even_if_the_client_saw_an_old_response_late() {
-    let failover = failovers(crash()).remove(0);
-    let parts = |gap: Gap| [gap.detect_ms, gap.elect_ms, gap.first_commit_ms, gap.re_route_ms].map(Option::unwrap);
-    assert_eq!(parts(failover.split((9_000.0, 9_012.0))), [2.0, 4.0, 3.0, 3.0]);
-    assert_eq!(parts(failover.split((9_005.0, 9_012.0))), [0.0, 1.0, 3.0, 3.0]);
-}
-
-#[test]
 fn a_return_after_the_new_leader_was_replaced_too_is_left_out() {
     let steps =
         story(vec![(3, 8_650, 7, Isolated), (3, 12_000, 7, Healed), (3, 12_400, 9, SteppedDown { successor: None })]);
