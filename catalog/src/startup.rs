@@ -90,7 +90,7 @@ pub async fn run(
         // the mirror; the new leader sends all stocks after the next start.
         store.write(successor, &Change::to_empty())?;
     }
-    result.and(store.flush().map_err(Into::into))
+    result.and(store.flush())
 }
 
 /// Flushes the store every [`FLUSH_EVERY`] until shutdown, and warns if the disk is nearly full. A failed write is sent
@@ -110,7 +110,7 @@ async fn keep_flushing(
         };
         if let Err(error) = offload(flush).await {
             // The channel is full if an earlier error is already stopping the catalog.
-            let _ = fatal.try_send(error.into());
+            let _ = fatal.try_send(error);
             return;
         }
     }

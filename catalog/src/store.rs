@@ -5,19 +5,18 @@
 
 use std::{
     collections::{BTreeMap, HashMap},
+    fmt::Display,
     path::{Path, PathBuf},
     time::Instant,
 };
 
+use anyhow::{Result, anyhow};
 use bazaar_protocol::ClusterId;
 use bazaar_runtime::{
     process::open_files,
     storage::disk::{INFO_LOG_BYTES_MAX, INFO_LOGS_KEPT, TABLE_FORMAT},
 };
-use bazaar_shop::{
-    Stock, StockName,
-    codec::{self, DecodeError},
-};
+use bazaar_shop::{Stock, StockName, codec};
 use parking_lot::Mutex;
 use rocksdb::{BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, IteratorMode, Options, WriteBatch};
 use serde::{Deserialize, Serialize};
@@ -38,31 +37,22 @@ const WRITE_BUFFER_BYTES: usize = 8 * 1024 * 1024;
 const BLOCK_CACHE_BYTES: usize = 2 * 1024 * 1024;
 const OPEN_FILES_MAX: usize = 64;
 
-/// Why the catalog cannot read or write its copy on disk.
-#[derive(Debug, thiserror::Error)]
-pub enum StoreError {
-    #[error("cannot {action} the catalog's data in {}: {cause}; {}", path.display(), HINT)]
-    Database {
-        path: PathBuf,
-        /// A verb: open, read or write.
-        action: &'static str,
-        cause: rocksdb::Error,
-    },
-    #[error("cannot read the key '{key}' of the catalog's data in {}: {cause}; {}", path.display(), HINT)]
-    Record { path: PathBuf, key: String, cause: DecodeError },
-}
-
 const HINT: &str = "upgrade the catalog if a newer release has used it; otherwise check the disk, or remove the \
                     catalog's data directory and start it again; it then gets its data from the leader";
+
+/// The error for a failed access to the database in `path`. `action` is the verb for the message, such as "read".
+pub(crate) fn failed(action: &str, path: &Path, cause: impl Display) -> anyhow::Error {
+    anyhow!("cannot {action} the catalog's data in {}: {cause}; {HINT}", path.display())
+}
 
 /// Where the catalog keeps its copy of the stocks across restarts.
 pub trait Store: Send + Sync {
     /// Records a change to the copy of `cluster`. A full inventory is written immediately, which blocks; other changes
     /// stay in memory until the next flush. The catalog must stop after an error.
-    fn write(&self, cluster: &ClusterId, change: &Change) -> Result<(), StoreError>;
+    fn write(&self, cluster: &ClusterId, change: &Change) -> Result<()>;
 
     /// Atomically writes all buffered changes. This blocks the thread. The catalog must stop after an error.
-    fn flush(&self) -> Result<(), StoreError>;
+    fn flush(&self) -> Result<()>;
 }
 
 /// The cluster and the log index of the copy.
@@ -88,24 +78,27 @@ pub struct RocksStore {
 impl RocksStore {
     /// Opens or creates the database. Also returns the stored copy and the id of its cluster, if there is a copy. Fails
     /// if any record cannot be read.
-    pub fn open(path: &Path) -> Result<(Self, Option<(ClusterId, InventoryCopy)>), StoreError> {
+    pub fn open(path: &Path) -> Result<(Self, Option<(ClusterId, InventoryCopy)>)> {
         let families = [STOCKS, META].map(|name| ColumnFamilyDescriptor::new(name, family_options()));
         let db = DB::open_cf_descriptors(&database_options(), path, families)
-            .map_err(|cause| StoreError::Database { path: path.to_owned(), action: "open", cause })?;
+            .map_err(|cause| failed("open", path, cause))?;
         let store = Self { db, path: path.to_owned(), unwritten: Mutex::default(), failure: Mutex::default() };
         let copy = store.load()?;
         Ok((store, copy))
     }
 
     /// Reads the cluster id and the stocks from the database. Returns `None` if nothing has been stored yet.
-    fn load(&self) -> Result<Option<(ClusterId, InventoryCopy)>, StoreError> {
-        let position = self.db.get_cf(self.family(META), ORIGIN_KEY).map_err(|cause| self.failed("read", cause))?;
+    fn load(&self) -> Result<Option<(ClusterId, InventoryCopy)>> {
+        let undecodable =
+            |key: &[u8], cause| failed(&format!("read the key '{}' of", key.escape_ascii()), &self.path, cause);
+        let position =
+            self.db.get_cf(self.family(META), ORIGIN_KEY).map_err(|cause| failed("read", &self.path, cause))?;
         let Some(position) = position else { return Ok(None) };
-        let position: CopyOrigin = codec::decode(&position).map_err(|cause| self.undecodable(ORIGIN_KEY, cause))?;
+        let position: CopyOrigin = codec::decode(&position).map_err(|cause| undecodable(ORIGIN_KEY, cause))?;
         let mut stocks = BTreeMap::new();
         for entry in self.db.iterator_cf(self.family(STOCKS), IteratorMode::Start) {
-            let (key, record) = entry.map_err(|cause| self.failed("read", cause))?;
-            let stock = codec::decode::<Stock>(&record).map_err(|cause| self.undecodable(&key, cause))?;
+            let (key, record) = entry.map_err(|cause| failed("read", &self.path, cause))?;
+            let stock = codec::decode::<Stock>(&record).map_err(|cause| undecodable(&key, cause))?;
             stocks.insert(stock.name, stock);
         }
         Ok(Some((position.cluster_id, InventoryCopy { applied: position.applied, stocks })))
@@ -124,7 +117,7 @@ impl RocksStore {
         mut batch: WriteBatch,
         stocks: impl Iterator<Item = &'a Stock>,
         position: &CopyOrigin,
-    ) -> Result<(), StoreError> {
+    ) -> Result<()> {
         let family = self.family(STOCKS);
         let started = Instant::now();
         stocks.for_each(|stock| batch.put_cf(family, stock.name.as_bytes(), codec::encode(stock)));
@@ -135,22 +128,12 @@ impl RocksStore {
             *failure = self.db.write(batch).err();
         }
         crate::metrics::WRITE_SECONDS.histogram().record(started.elapsed());
-        failure.clone().map_or(Ok(()), |cause| Err(self.failed("write", cause)))
-    }
-
-    /// Builds the error for a failed RocksDB call. `action` is the verb for the message, such as "read".
-    fn failed(&self, action: &'static str, cause: rocksdb::Error) -> StoreError {
-        StoreError::Database { path: self.path.clone(), action, cause }
-    }
-
-    /// Builds the error for a record under `key` that cannot be decoded.
-    fn undecodable(&self, key: &[u8], cause: DecodeError) -> StoreError {
-        StoreError::Record { path: self.path.clone(), key: String::from_utf8_lossy(key).into_owned(), cause }
+        failure.clone().map_or(Ok(()), |cause| Err(failed("write", &self.path, cause)))
     }
 }
 
 impl Store for RocksStore {
-    fn write(&self, cluster: &ClusterId, change: &Change) -> Result<(), StoreError> {
+    fn write(&self, cluster: &ClusterId, change: &Change) -> Result<()> {
         let position = CopyOrigin { cluster_id: cluster.to_owned(), applied: change.through };
         match &change.update {
             // Buffer the stocks in memory for the next flush. A newer value of a stock replaces an older one.
@@ -173,7 +156,7 @@ impl Store for RocksStore {
         }
     }
 
-    fn flush(&self) -> Result<(), StoreError> {
+    fn flush(&self) -> Result<()> {
         let mut failure = self.failure.lock();
         let Some((changed, position)) = self.unwritten.lock().take() else { return Ok(()) };
         // RocksDB inserts sorted keys faster.

@@ -152,16 +152,11 @@ fn configured(args: &Args) -> Result<ClusterConfig> {
 
 /// Returns the configured `address` with the port that frontend number `instance` (from 1) uses.
 fn of_instance(mut address: SocketAddr, instance: u16) -> Result<SocketAddr> {
-    address.set_port(port_of_instance(address.port(), instance)?);
+    let port = address.port();
+    let offset = (instance - 1) * INSTANCE_PORT_STEP;
+    let too_high = || format!("--instance {instance}: port {port} plus {offset} exceeds 65535");
+    address.set_port(port.checked_add(offset).with_context(too_high)?);
     Ok(address)
-}
-
-/// Returns the port that frontend number `instance` (from 1) uses in place of the configured `port`.
-fn port_of_instance(port: u16, instance: u16) -> Result<u16> {
-    let moved = port.checked_add((instance - 1) * INSTANCE_PORT_STEP);
-    moved.with_context(|| {
-        format!("--instance {instance}: port {port} plus {} exceeds 65535", (instance - 1) * INSTANCE_PORT_STEP)
-    })
 }
 
 /// Gives each frontend on a machine its own file: `cache.log` stays as it is for the first, and becomes `cache-2.log`

@@ -27,6 +27,16 @@ pub fn shell_word(text: &str) -> String {
     format!("'{}'", text.replace('\'', r"'\''"))
 }
 
+/// Joins the first `shown_max` items, and counts the others: `lamp, mug, and 3 more`.
+#[cfg(feature = "internal")]
+pub fn abridged(mut items: impl ExactSizeIterator<Item: Display>, shown_max: usize, separator: &str) -> String {
+    let mut shown: Vec<String> = items.by_ref().take(shown_max).map(|item| item.to_string()).collect();
+    if items.len() > 0 {
+        shown.push(format!("and {} more", items.len()));
+    }
+    shown.join(separator)
+}
+
 /// The `bazaar log` label for an entry with this kind of operation, such as `trades`.
 pub fn kind(operation: &Operation) -> &'static str {
     match operation {

@@ -17,7 +17,7 @@ use futures::{
     future::{BoxFuture, Shared},
 };
 use hyper_util::client::legacy::connect;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use tokio::time::timeout;
 
@@ -65,7 +65,7 @@ impl Names {
         F: Future<Output = io::Result<Addresses>> + Send + 'static,
     {
         let (previous, lookup) = {
-            let mut entries = self.entries();
+            let mut entries = self.entries.lock();
             if entries.len() > NAMES_MAX {
                 entries.clear();
             }
@@ -92,14 +92,10 @@ impl Names {
 
     /// Whether the cache has a result for `host`, however stale.
     fn is_known(&self, host: &str) -> bool {
-        self.entries().get_mut(host).is_some_and(|entry| {
+        self.entries.lock().get_mut(host).is_some_and(|entry| {
             entry.take_result();
             entry.resolved.is_some()
         })
-    }
-
-    fn entries(&self) -> MutexGuard<'_, BTreeMap<String, CacheEntry>> {
-        self.entries.lock()
     }
 }
 

@@ -12,11 +12,11 @@ use bazaar_protocol::{
     status::{
         events::RaftEvent,
         frontends,
-        health::{Absence, CatalogProblem, FrontendReport, Overview, ReplicaReport, assess_for_public},
+        health::{Absence, Audience, CatalogProblem, FrontendReport, Overview, ReplicaReport, assess},
         raft_view::RaftView,
     },
 };
-use bazaar_runtime::{CallError, Caller, Clock, RequestId, telemetry::metrics::metrics_handle};
+use bazaar_runtime::{CallError, Caller, Clock, telemetry::metrics::metrics_handle};
 use futures::future::{join_all, join4};
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
@@ -101,7 +101,7 @@ impl Collector {
     /// Resets the traffic history. Call this when updates resume after a pause, because a rate over that pause would
     /// be misleading.
     pub(crate) fn reset_rates(&mut self) {
-        self.meter.reset();
+        self.meter = Meter::default();
     }
 
     /// Asks all processes for their state, and returns the view for one update. A process that does not respond is
@@ -111,7 +111,7 @@ impl Collector {
         let healths = join_all(self.addresses.iter().map(async |(id, address)| {
             let is_paused = is_paused(&format!("replica-{id}"));
             let health = if is_paused { Err(Absence::Paused) } else { self.health(*id, address).await };
-            ReplicaReport { id: *id, health, leads_for: None }
+            ReplicaReport { id: *id, health }
         }));
         let at_catalog = self.get::<Vec<FrontendStatus>>(&self.frontends_url, HEALTH_TIMEOUT);
         let (healths, catalog, knows_leader, at_catalog) =
@@ -133,7 +133,6 @@ impl Collector {
         let at_unix_ms = unix_ms();
         let failovers = history::failovers(&replicas, &self.outages());
         let catch_ups = history::catch_ups(&replicas, &failovers);
-        let timed = Overview::new(replicas.iter().map(|replica| replica.report(at_unix_ms)).collect());
         let mut frontends = frontends::find(&overview, at_catalog.as_deref().ok());
         // Add this frontend's own report if it has a problem, or if no known frontend takes trades. It knows its own
         // state sooner than the replicas do.
@@ -147,15 +146,13 @@ impl Collector {
             }
             (reason, _) => reason.map(CatalogProblem::NotReady),
         };
-        let assessed = |overview: &Overview| assess_for_public(overview, catalog_problem.as_ref(), &frontends);
         replicas.retain_mut(|replica| {
             replica.is_member = overview.voters().contains(&replica.id) || members.iter().any(|it| it.id == replica.id);
             replica.is_member || replica.is_reachable()
         });
         View {
             at_unix_ms,
-            condition: assessed(&timed),
-            steady: assessed(&overview),
+            condition: assess(&overview, catalog_problem.as_ref(), &frontends, Audience::Public),
             leader,
             route: self.gateway.route(),
             traffic: self.meter.read(at_unix_ms, Counters::parse(&metrics_handle().render())),
@@ -186,7 +183,7 @@ impl Collector {
 
     /// Returns why the catalog is not ready, or `None` if it is.
     async fn catalog(&self) -> Option<String> {
-        match timeout(self.with_travel(HEALTH_TIMEOUT), self.catalog.check_ready(&RequestId::fresh())).await {
+        match timeout(self.with_travel(HEALTH_TIMEOUT), self.catalog.check_ready()).await {
             Ok(result) => result.err().map(|error| error.message),
             Err(_) => Some("timeout".into()),
         }
@@ -300,7 +297,7 @@ mod tests {
 
     #[test]
     fn every_warning_is_announced_but_only_a_local_cluster_shows_its_text() {
-        let mut report = replica(1).report(0.0);
+        let mut report = ReplicaReport { id: 1, health: replica(1).health };
         let heard = ["catalog", "frontend 10.0.0.1:80"].map(|name| (name.into(), vec!["/srv is full".into()]));
         report.health.as_mut().unwrap().warnings = heard.into();
         let shown = |is_local| Vec::from_iter(warnings(&Overview::new(vec![report.clone(); 2]), is_local));

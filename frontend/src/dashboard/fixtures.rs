@@ -73,8 +73,7 @@ pub(crate) fn view() -> View {
     };
     View {
         at_unix_ms: 1_000_000.0,
-        condition: condition("Healthy: replica 3 leads term 7 for 3 m 12 s; can lose 1 more replica"),
-        steady: condition("Healthy: replica 3 leads term 7; can lose 1 more replica"),
+        condition: condition("Healthy: replica 3 leads term 7; can lose 1 more replica"),
         replicas: [1, 2, 3].map(replica).to_vec(),
         catalog_problem: None,
         knows_leader: true,

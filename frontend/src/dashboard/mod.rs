@@ -47,7 +47,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bazaar_protocol::{ReplicaId, status::health::ClusterState};
 use bazaar_runtime::{Auth, Caller, http::fair::Pool};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, watch},
     task::JoinHandle,
@@ -143,7 +143,7 @@ impl Ui {
                     |process: &str| self.control.as_ref().map_or(&[][..], |control| control.state(process).verbs());
                 let parts = render::parts(&view, &verbs);
                 self.parts.send_modify(|known| known.update(parts));
-                *self.admins() = collector.admins();
+                *self.admins.lock() = collector.admins();
                 let pause =
                     if view.condition.state != ClusterState::Healthy { UPDATE_EVERY_UNHEALTHY } else { UPDATE_EVERY };
                 tokio::time::sleep_until(started + pause).await;
@@ -168,10 +168,5 @@ impl Ui {
         self.register_visit();
         let is_current = |parts: &Parts| parts.updated_at.is_some_and(|at| at.elapsed() < STALE_AFTER);
         let _ = timeout(FIRST_UPDATE_TIMEOUT, self.parts.subscribe().wait_for(is_current)).await;
-    }
-
-    /// Locks the map from each replica to its admin address.
-    fn admins(&self) -> MutexGuard<'_, BTreeMap<ReplicaId, String>> {
-        self.admins.lock()
     }
 }

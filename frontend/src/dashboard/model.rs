@@ -1,6 +1,6 @@
 //! The state of the cluster at one update of the dashboard.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::collections::BTreeSet;
 
 use bazaar_protocol::{
     ReplicaId,
@@ -8,7 +8,7 @@ use bazaar_protocol::{
     status::{
         events::RaftEvent,
         failover::{CatchUp, Failover, UnixMs},
-        health::{Absence, CatalogProblem, ClusterHealth, ReplicaReport},
+        health::{Absence, CatalogProblem, ClusterHealth},
         raft_view::RaftView,
     },
 };
@@ -20,11 +20,8 @@ use super::traffic::Traffic;
 pub(crate) struct View {
     /// Milliseconds since the Unix epoch.
     pub(crate) at_unix_ms: f64,
-    /// The cluster's state, with the time since the election.
+    /// The cluster's state, as `bazaar status` reports it.
     pub(crate) condition: ClusterHealth,
-    /// The cluster's state without the time since the election. Screen readers get this form, because it changes only
-    /// when something happens.
-    pub(crate) steady: ClusterHealth,
     /// The warnings of `bazaar status`, as far as the page may show them.
     pub(crate) warnings: BTreeSet<String>,
     /// The members, and all other replicas that respond. Sorted by ID.
@@ -87,11 +84,6 @@ impl ReplicaState {
         !self.is_member && !self.is_empty()
     }
 
-    /// The replica's current Raft term, or `None` if the replica did not respond.
-    pub(crate) fn term(&self) -> Option<u64> {
-        self.health.as_ref().ok().map(|health| health.term)
-    }
-
     /// The Raft state, unless it is from an earlier update.
     pub(crate) fn current(&self) -> Option<&RaftView> {
         self.raft.as_ref().filter(|_| self.is_current)
@@ -100,15 +92,6 @@ impl ReplicaState {
     /// Whether this replica claims leadership but cannot commit.
     pub(crate) fn has_lost_majority(&self) -> bool {
         self.current().is_some_and(|raft| raft.role == Role::Leader && raft.problem.is_some())
-    }
-
-    /// Converts this state to the form from which the health of the cluster is assessed. `now` is in milliseconds since
-    /// the Unix epoch.
-    pub(crate) fn report(&self, now: f64) -> ReplicaReport {
-        let elected = self.events.iter().rev().find(|event| event.is_election() && Some(event.term) == self.term());
-        // The event's timestamp is from the replica's clock, which can be ahead of ours.
-        let leads_for = elected.map(|event| Duration::from_secs_f64((now - event.unix_ms as f64).max(0.0) / 1_000.0));
-        ReplicaReport { id: self.id, health: self.health.clone(), leads_for }
     }
 }
 

@@ -84,7 +84,7 @@ async fn entry(
 ) -> Result<Response, ApiFailure> {
     let Path((replica, index)) =
         path.map_err(|_| ApiFailure::invalid("invalid path: expected /ui/log/REPLICA/INDEX with two numbers"))?;
-    let admin = ui.admins().get(&replica).cloned();
+    let admin = ui.admins.lock().get(&replica).cloned();
     let Some(admin) = admin else {
         return Err(ApiFailure::new(ErrorKind::NotFound, format!("replica {replica} does not exist")));
     };

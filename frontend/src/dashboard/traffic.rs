@@ -158,12 +158,6 @@ impl Meter {
         self.last = Some((at_ms, counters));
         self.traffic.clone()
     }
-
-    /// Discards all readings. Call this when updates resume after a pause, because a rate over that pause would be
-    /// misleading.
-    pub(crate) fn reset(&mut self) {
-        *self = Self::default();
-    }
 }
 
 #[cfg(test)]

@@ -70,7 +70,7 @@ use tokio::{
     task::JoinHandle,
 };
 
-use self::outages::Outage;
+use self::outages::{Outage, Outages};
 use crate::{
     gateway::{
         batcher::Item,
@@ -86,7 +86,7 @@ const TRAVEL_ROUND_TRIPS: u32 = 6;
 const LEADER_PATIENCE: Duration = Duration::from_millis(200);
 
 /// Recent leader changes, oldest first.
-type SharedOutages = Arc<Mutex<Vec<Outage>>>;
+type SharedOutages = Arc<Mutex<Outages>>;
 
 /// Handle to the gateway; cheap to clone.
 #[derive(Clone)]
@@ -112,7 +112,7 @@ impl Gateway {
 
     /// Recent leader changes, oldest first.
     pub(crate) fn outages(&self) -> Vec<Outage> {
-        self.outages.lock().clone()
+        self.outages.lock().all().copied().collect()
     }
 
     /// The replica to which trades are sent.

@@ -71,25 +71,33 @@ impl Outages {
     }
 
     /// Updates the record after each gateway event. `leader` is the gateway's leader after that event, and
-    /// `waiting_since` returns the arrival of the oldest pending trade. Returns whether the leader or an outage has
-    /// changed.
+    /// `waiting_since` returns the arrival of the oldest pending trade.
     pub fn observe(
         &mut self,
         now: MonotonicTime,
         signal: Signal,
         leader: Option<ReplicaId>,
         waiting_since: impl FnOnce() -> Option<MonotonicTime>,
-    ) -> bool {
-        let is_change = leader != self.leader;
+    ) {
         if let Some(lost) = self.leader
-            && is_change
+            && leader != self.leader
         {
             self.begin(lost, now);
         }
-        let is_updated = match self.newest.back_mut().filter(|newest| !newest.is_settled(now)) {
-            None => false,
-            Some(newest) => update(newest, now, signal, leader, waiting_since),
-        };
+        if let Some(outage) = self.newest.back_mut().filter(|newest| !newest.is_settled(now)) {
+            if outage.found.is_none() {
+                outage.waited_from = outage.waited_from.or_else(waiting_since);
+                outage.successor = leader;
+                outage.found = leader.map(|_| now);
+            }
+            if signal == Signal::Response {
+                match outage.found {
+                    Some(_) => outage.first_response = outage.first_response.or(Some(now)),
+                    // No new leader was found yet, so this is a late response from the old one.
+                    None => outage.last_response = Some(now),
+                }
+            }
+        }
         if signal != Signal::None {
             self.last_contact = now;
         }
@@ -97,7 +105,6 @@ impl Outages {
             self.last_response = Some(now);
         }
         self.leader = leader;
-        is_change || is_updated
     }
 
     /// Records a new outage, because the gateway no longer sends to the leader `lost`.
@@ -118,33 +125,6 @@ impl Outages {
     }
 }
 
-/// Adds what one event has shown to the newest outage: a waiting trade, the new leader, or its first response. Returns
-/// whether the outage has changed.
-fn update(
-    outage: &mut Outage,
-    now: MonotonicTime,
-    signal: Signal,
-    leader: Option<ReplicaId>,
-    waiting_since: impl FnOnce() -> Option<MonotonicTime>,
-) -> bool {
-    let known = *outage;
-    if outage.found.is_none() && outage.waited_from.is_none() {
-        outage.waited_from = waiting_since();
-    }
-    if outage.found.is_none() && leader.is_some() {
-        outage.successor = leader;
-        outage.found = Some(now);
-    }
-    if signal == Signal::Response {
-        match outage.found {
-            Some(_) => outage.first_response = outage.first_response.or(Some(now)),
-            // No new leader was found yet, so this is a late response from the old one.
-            None => outage.last_response = Some(now),
-        }
-    }
-    *outage != known
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -158,10 +138,10 @@ mod tests {
         let mut outages = Outages::default();
         outages.observe(at(10), Signal::Alive, Some(3), || None);
         outages.observe(at(90), Signal::Response, Some(3), || None);
-        assert!(outages.observe(at(110), Signal::None, None, || Some(at(89))));
-        assert!(outages.observe(at(140), Signal::Alive, Some(2), || None));
-        assert!(outages.observe(at(150), Signal::Response, Some(2), || None));
-        assert!(!outages.observe(at(160), Signal::Response, Some(2), || None));
+        outages.observe(at(110), Signal::None, None, || Some(at(89)));
+        outages.observe(at(140), Signal::Alive, Some(2), || None);
+        outages.observe(at(150), Signal::Response, Some(2), || None);
+        outages.observe(at(160), Signal::Response, Some(2), || None);
         let outage = *outages.all().next().unwrap();
         assert_eq!((outage.lost, outage.successor), (3, Some(2)));
         assert_eq!((outage.noticed, outage.found), (at(110), Some(at(140))));

@@ -7,7 +7,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use ::metrics::{Counter, Histogram};
 use bazaar_protocol::{
     ApiError, ReplicaId,
     internal::{ClientHello, Refusal, ReplyTo, Submitted, ToReplica},
@@ -29,7 +28,7 @@ use tracing::Span;
 use super::{
     SharedOutages,
     batcher::{GatewayEffect, Input, Item, Output, Route, WorkId},
-    outages::{Outages, Signal},
+    outages::Signal,
     state::{GatewayEvent, GatewayState},
 };
 use crate::metrics;
@@ -195,16 +194,6 @@ fn end_call(span: Span, leader: ReplicaId, shared: Option<&RequestContext>, erro
     }
 }
 
-struct GatewayMetrics {
-    /// The number of trades sent. Divided by `sent_requests`, it gives the average number of trades in a call.
-    sent_trades: Counter,
-    sent_requests: Counter,
-    queue: Histogram,
-    call: Histogram,
-    failed_calls: Counter,
-    new_leaders: Counter,
-}
-
 /// The task that does the I/O for the gateway's state machine.
 pub(super) struct GatewayTask {
     machine: GatewayState,
@@ -216,23 +205,13 @@ pub(super) struct GatewayTask {
     pending_queries: HashMap<WorkId, PendingResponse<Query>>,
     next_work: WorkId,
     calls: FuturesUnordered<BoxFuture<'static, GatewayEvent>>,
-    outages: Outages,
-    shared_outages: SharedOutages,
-    metrics: Arc<GatewayMetrics>,
+    outages: SharedOutages,
 }
 
 impl GatewayTask {
     /// Creates the task, which does nothing until `start` is called. `trade_deadline` is how long a trade is retried.
     /// The task publishes the leader changes in `outages`.
     pub(super) fn new(trade_deadline: Duration, replicas: Arc<Replicas>, clock: Clock, outages: SharedOutages) -> Self {
-        let metrics = GatewayMetrics {
-            sent_trades: metrics::GATEWAY_SENT_TRADES.counter(),
-            sent_requests: metrics::GATEWAY_SENT_REQUESTS.counter(),
-            queue: metrics::GATEWAY_QUEUE_SECONDS.histogram().clone(),
-            call: metrics::GATEWAY_CALL_SECONDS.histogram().clone(),
-            failed_calls: metrics::GATEWAY_FAILED_CALLS.counter(),
-            new_leaders: metrics::GATEWAY_NEW_LEADERS.counter(),
-        };
         Self {
             machine: GatewayState::new(trade_deadline),
             replicas,
@@ -242,9 +221,7 @@ impl GatewayTask {
             pending_queries: HashMap::new(),
             next_work: 0,
             calls: FuturesUnordered::new(),
-            outages: Outages::default(),
-            shared_outages: outages,
-            metrics: Arc::new(metrics),
+            outages,
         }
     }
 
@@ -289,14 +266,11 @@ impl GatewayTask {
         let leader = self.machine.leader();
         if leader != before {
             if leader.is_some() {
-                self.metrics.new_leaders.increment(1);
+                metrics::GATEWAY_NEW_LEADERS.counter().increment(1);
             }
             metrics::GATEWAY_LEADER_ID.gauge().set(leader.unwrap_or(0) as f64);
         }
-        let has_changed = self.outages.observe(now, signal, leader, || self.machine.waiting_since());
-        if has_changed {
-            *self.shared_outages.lock() = self.outages.all().copied().collect();
-        }
+        self.outages.lock().observe(now, signal, leader, || self.machine.waiting_since());
         for effect in effects {
             match effect {
                 GatewayEffect::Operations(output) => self.perform(output),
@@ -328,12 +302,11 @@ impl GatewayTask {
                 let _ = pending.reply.send(result);
             }
             Output::Call { call, replica, items, works } => {
-                let metrics = Arc::clone(&self.metrics);
                 if I::IS_WRITE {
                     // The first request of a call is its oldest, so this records the longest wait in the queue.
-                    metrics.queue.record(I::pending(self)[&works[0]].arrived.elapsed());
-                    metrics.sent_trades.increment(items.len() as u64);
-                    metrics.sent_requests.increment(1);
+                    metrics::GATEWAY_QUEUE_SECONDS.histogram().record(I::pending(self)[&works[0]].arrived.elapsed());
+                    metrics::GATEWAY_SENT_TRADES.counter().increment(items.len() as u64);
+                    metrics::GATEWAY_SENT_REQUESTS.counter().increment(1);
                 }
                 let (shared, span) = self.share::<I>(&works);
                 let started = Instant::now();
@@ -347,9 +320,9 @@ impl GatewayTask {
                         None => Err(CallError::Refused),
                     };
                     if result.is_err() {
-                        metrics.failed_calls.increment(1);
+                        metrics::GATEWAY_FAILED_CALLS.counter().increment(1);
                     } else if I::IS_WRITE {
-                        metrics.call.record(started.elapsed());
+                        metrics::GATEWAY_CALL_SECONDS.histogram().record(started.elapsed());
                     }
                     end_call(span, replica, shared.as_deref(), result.as_ref().err());
                     I::EVENT(Input::CallDone { call, result: result.map(I::responses) })

@@ -13,12 +13,12 @@ use bazaar_protocol::{ApiError, Attempt, ClusterNumber, CommitStatus, ErrorKind,
 use bazaar_runtime::{
     ApiFailure, Payload,
     http::extract::{accept_media_type, add_cluster_header, idempotency_key, parse_object, required_version},
+    http::listings::new_key,
     offload,
     security::auth::{Sender, tokens::Permission},
 };
 use bazaar_shop::{Cents, IdempotencyKey, Operation, operation::Actor, order::Decision};
 use serde::de::DeserializeOwned;
-use uuid::Uuid;
 
 use super::App;
 
@@ -88,25 +88,14 @@ impl WriteHead {
         // An earlier attempt may have had a valid key.
         let given = idempotency_key(request.headers())
             .map_err(|failure| Box::new(failure.undecided(Attempt::MaybeRetry).into_response()))?;
-        let head = given.map_or_else(Self::fresh, Self::given);
+        let is_generated = given.is_none();
+        let key = given.unwrap_or_else(new_key);
+        // The errors below need the key, so the head starts with placeholders for the other headers.
+        let head = Self { key, sender: Sender::Anonymous, is_generated, required_version: None };
         let reject = |failure| Box::new(head.add_key_header(head.reject(failure)));
         let required_version = required_version(request.headers()).map_err(reject)?;
         let sender = Sender::of(request.extensions()).map_err(|error| reject(error.into()))?;
         Ok(Self { sender, required_version, ..head })
-    }
-
-    /// Creates the head for a request with the client's own `key`. The sender and the required version are
-    /// placeholders, which `of` replaces.
-    fn given(key: IdempotencyKey) -> Self {
-        Self { key, sender: Sender::Anonymous, is_generated: false, required_version: None }
-    }
-
-    /// Creates the head for a request without a key, with a newly generated one.
-    fn fresh() -> Self {
-        let mut buffer = Uuid::encode_buffer();
-        let text = Uuid::now_v7().hyphenated().encode_lower(&mut buffer);
-        let key = IdempotencyKey::new(text).expect("a UUID is a valid key");
-        Self { is_generated: true, ..Self::given(key) }
     }
 
     /// Builds the error response for a write that has no result from the leader.

@@ -140,15 +140,14 @@ impl CatalogClient {
         &self,
         page: Option<&StockPage>,
         consistency: Consistency,
-        id: &RequestId,
     ) -> Result<ListResponse, ApiError> {
         let path = page.map_or_else(|| "/stocks".to_owned(), StockPage::path);
         let stale_path = format!("{path}{}consistency=stale", if page.is_some() { '&' } else { '?' });
         // This only creates the future. The request for stale values is sent only if it is awaited below.
-        let stale = self.get(&stale_path, id);
+        let stale = self.get(&stale_path);
         let (head, body) = match consistency {
             Consistency::Stale => stale.await?,
-            Consistency::Current => match self.get(&path, id).await {
+            Consistency::Current => match self.get(&path).await {
                 Err(error) if error.stale_available && self.accepts_stale(consistency) => stale.await.or(Err(error))?,
                 result => result?,
             },
@@ -158,24 +157,24 @@ impl CatalogClient {
     }
 
     /// Fails with the reason if the catalog cannot serve lookups with [`Consistency::Current`].
-    pub(crate) async fn check_ready(&self, id: &RequestId) -> Result<(), ApiError> {
-        let ready = timeout(READY_TIMEOUT, self.get("/readyz", id)).await;
+    pub(crate) async fn check_ready(&self) -> Result<(), ApiError> {
+        let ready = timeout(READY_TIMEOUT, self.get("/readyz")).await;
         ready.map_err(|_| unavailable(&CallError::Timeout))?.map(drop)
     }
 
     /// How many frontends have an open link to the catalog; 0 if it does not respond.
-    pub(crate) async fn connected_frontends(&self, id: &RequestId) -> usize {
-        let Ok(Ok((_, body))) = timeout(READY_TIMEOUT, self.get("/frontends", id)).await else { return 0 };
+    pub(crate) async fn connected_frontends(&self) -> usize {
+        let Ok(Ok((_, body))) = timeout(READY_TIMEOUT, self.get("/frontends")).await else { return 0 };
         let Ok(Data::<Vec<FrontendStatus>> { data }) = serde_json::from_slice(&body) else { return 0 };
         data.iter().filter(|frontend| frontend.link.round_trip_micros.is_some()).count()
     }
 
     /// Sends a `GET` to the catalog, and returns the headers and the body of a successful response. There is no limit
     /// on the total time, only on the wait for each part.
-    async fn get(&self, path: &str, id: &RequestId) -> Result<(HeaderMap, Bytes), ApiError> {
+    async fn get(&self, path: &str) -> Result<(HeaderMap, Bytes), ApiError> {
         let _turn = self.requests.take(1).await.ok_or_else(|| unavailable(&"too many lookups are waiting"))?;
         let url = self.caller.url(&self.address, path);
-        let mut request = self.caller.http().get(url).header(headers::REQUEST_ID, id.0.clone());
+        let mut request = self.caller.http().get(url).header(headers::REQUEST_ID, RequestId::current_or_fresh().0);
         let parent = RequestContext::current().and_then(|context| context.trace);
         let span = traces::continued(&parent, || tracing::debug_span!("call the catalog", otel.kind = "client"));
         for (name, value) in traces::sampled(&span).iter().flat_map(traces::inject) {

@@ -9,7 +9,7 @@ use bazaar_protocol::{
     limits::PAGE_STOCKS_MAX,
     query::{Page, StocksChangedAfter, StocksFrom, TypedQuery},
 };
-use bazaar_runtime::{RequestId, http::json_line, offload};
+use bazaar_runtime::{http::json_line, offload};
 use bazaar_shop::{Stock, StockName};
 use tokio::time::{sleep, timeout};
 
@@ -72,7 +72,6 @@ impl Lookups {
         page: Option<&StockPage>,
         consistency: Consistency,
     ) -> Result<ListResponse, ApiError> {
-        let id = RequestId::current_or_fresh();
         let started = self.clock.now();
         let need = if self.catalog.accepts_stale(consistency) { Need::Any } else { Need::Current };
         let first = self.catalog.routing().first(need, started);
@@ -101,7 +100,7 @@ impl Lookups {
             })
         };
         let catalog = async {
-            let list = self.catalog.stocks(page, consistency, &id).await?;
+            let list = self.catalog.stocks(page, consistency).await?;
             // An HTTP request has no handshake that checks the cluster, as a link has. So check the response's cluster
             // here.
             if gateway.cluster().is_some_and(|own| list.cluster != Some(own)) {

@@ -33,7 +33,6 @@ mod tests;
 
 use std::{sync::Arc, time::Duration};
 
-use ::metrics::{Counter, Gauge};
 use bazaar_protocol::{
     ApiError, ClusterNumber, ErrorKind,
     limits::PAGE_ORDERS_MAX,
@@ -49,7 +48,7 @@ pub(crate) use self::{
     ring::{Filter, View},
     subscription::{KEEP_ALIVE_EVERY, Subscription},
 };
-use crate::{gateway::Gateway, metrics};
+use crate::gateway::Gateway;
 
 /// The default limit for concurrent streams.
 pub(crate) const STREAMS_MAX: usize = 1_024;
@@ -67,8 +66,6 @@ pub(crate) struct StreamHub {
     page_reads: Pool,
     keep_alive_every: Duration,
     shutdown: CancellationToken,
-    open: Gauge,
-    sent: Counter,
 }
 
 impl StreamHub {
@@ -88,8 +85,6 @@ impl StreamHub {
             page_reads: Pool::new(PAGE_READS_MAX),
             keep_alive_every,
             shutdown,
-            open: metrics::STREAMS_OPEN.gauge(),
-            sent: metrics::STREAM_EVENTS.counter(),
         }
     }
 

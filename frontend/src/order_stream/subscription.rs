@@ -27,6 +27,7 @@ use super::{
     StreamHub,
     ring::{CHUNK_ORDERS_MAX, Chunk, Filter, Ring, RingRead, View, chunk_of, reset, start},
 };
+use crate::metrics;
 
 /// Interval between comments on an idle stream. Well below the 5 seconds after which httpx gives up by default.
 pub(crate) const KEEP_ALIVE_EVERY: Duration = Duration::from_secs(2);
@@ -60,7 +61,7 @@ impl Subscription {
     /// open streams.
     pub(super) fn new(streams: Arc<StreamHub>, first: Chunk, filter: Filter, may_read: MayRead, slot: Share) -> Self {
         let ring = streams.ring.subscribe();
-        streams.open.increment(1);
+        metrics::STREAMS_OPEN.gauge().increment(1);
         streams.wakeup.notify_one();
         let rollbacks = ring.borrow().as_ref().map_or(0, |ring| ring.rollbacks);
         Self { streams, ring, after: first.last, first: Some(first), rollbacks, may_read, filter, slot }
@@ -89,7 +90,7 @@ impl Subscription {
             if let Ok(chunk) = chunk {
                 let Chunk { bytes, last, count } = chunk?;
                 self.after = last;
-                self.streams.sent.increment(count);
+                metrics::STREAM_EVENTS.counter().increment(count);
                 return Some(bytes);
             }
             // A keep-alive comment tells the client that nothing has happened, so we send it only if the leader has
@@ -218,6 +219,6 @@ pub(super) fn first_chunk(cursor: Option<ClusterNumber>, end: u64, view: View, c
 impl Drop for Subscription {
     /// Decrements the gauge of open streams.
     fn drop(&mut self) {
-        self.streams.open.decrement(1);
+        metrics::STREAMS_OPEN.gauge().decrement(1);
     }
 }

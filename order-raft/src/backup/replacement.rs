@@ -5,7 +5,7 @@
 
 use std::{
     collections::BTreeMap,
-    fs::{self, File},
+    fs::{self},
     io::Read,
     path::Path,
     time::Duration,
@@ -16,7 +16,7 @@ use bazaar_protocol::{
     ClusterId, ReplicaId,
     config::{ClusterConfig, ReplicaConfig},
 };
-use bazaar_runtime::{Caller, backup::read_archive, http::blocking, offload};
+use bazaar_runtime::{Caller, backup::read_archive, http::blocking, offload, storage::files::rename_durably};
 use futures::{StreamExt, stream::FuturesUnordered};
 use serde::{Deserialize, Serialize, de::IgnoredAny};
 use tokio::time::{sleep, timeout};
@@ -164,7 +164,7 @@ async fn receive(response: reqwest::Response, data: &Path, request: &StateReques
 fn unpack(archive: impl Read, data: &Path, request: &StateRequest) -> Result<()> {
     let draft = SnapshotDir { path: data.join(DRAFT_DIRECTORY) };
     fs::create_dir(&draft.path).with_context(|| format!("cannot create {}", draft.path.display()))?;
-    let manifest = read_archive(archive, &mut draft.clone())?.manifest;
+    let manifest = read_archive(archive, |file| draft.create(file))?.manifest;
     ensure!(manifest.cluster_id == request.cluster_id, "it belongs to cluster {}", manifest.cluster_id);
     ensure!(manifest.index >= request.through, "its state ends at log index {}", manifest.index);
     check_content(&draft, &manifest)?;
@@ -175,8 +175,7 @@ fn unpack(archive: impl Read, data: &Path, request: &StateRequest) -> Result<()>
 /// Durably renames the draft directory, which marks it as a complete replacement.
 fn complete(draft: &SnapshotDir, data: &Path) -> Result<()> {
     draft.sync()?;
-    fs::rename(&draft.path, data.join(REPLACEMENT_DIRECTORY))?;
-    Ok(File::open(data)?.sync_all()?)
+    rename_durably(&draft.path, &data.join(REPLACEMENT_DIRECTORY))
 }
 
 /// Fails if the fetched state `draft` has different orders from this replica's corrupt state. The others may have lost

@@ -300,7 +300,7 @@ fn there_is_one_temporary_checkpoint_at_a_time_and_it_is_deleted() {
     let directory = tempfile::tempdir().unwrap();
     let state = ReplicatedState::open(directory.path()).unwrap();
     let checkpoint = state.temporary_checkpoint().unwrap().unwrap();
-    let path = checkpoint.dir.path.clone();
+    let path = checkpoint.dir.0.clone();
     assert!(path.exists() && state.temporary_checkpoint().unwrap().is_none());
     drop(checkpoint);
     assert!(!path.exists());

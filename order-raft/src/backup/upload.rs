@@ -3,16 +3,20 @@
 //! Everything that can be wrong with a backup must show here, because no replica has stopped yet.
 
 use std::{
-    fs::{self, File},
-    io::{self, Read},
+    fs::{self},
+    io::Read,
     path::{Path, PathBuf},
 };
 
 use anyhow::{Context, Result};
 use bazaar_protocol::api::restore::Upload;
 use bazaar_runtime::{
-    backup::{Reader, Sink},
-    storage::{data_dir::write_durably, disk::require_room},
+    backup::Reader,
+    storage::{
+        data_dir::write_durably,
+        disk::require_room,
+        files::{remove_directory, rename_durably},
+    },
 };
 
 use super::manifest::{check_content, check_format};
@@ -49,10 +53,7 @@ pub(crate) fn receive(data: &Path, backup: Reader<impl Read>) -> Result<()> {
     check_format(backup.manifest())?;
     discard(data)?;
     let draft = data.join(DRAFT_DIRECTORY);
-    let completed = unpack(&draft, backup).and_then(|()| {
-        fs::rename(&draft, directory(data))?;
-        Ok(File::open(data)?.sync_all()?)
-    });
+    let completed = unpack(&draft, backup).and_then(|()| rename_durably(&draft, &directory(data)));
     completed.or_else(|error| discard(data).and(Err(error)))
 }
 
@@ -62,7 +63,9 @@ fn unpack(draft: &Path, backup: Reader<impl Read>) -> Result<()> {
     let bytes = backup.manifest().bytes();
     require_room(draft, bytes, bytes)?;
     let upload = Upload { backup: backup.id().to_owned(), incarnation: new_incarnation() };
-    let manifest = backup.unpack(&mut SharedDisk { state: state.clone(), bytes })?.manifest;
+    // Check the free space again before each file. Trades, or other replicas on the same disk, may be using it up.
+    let create = |file: &SnapshotFile| require_room(&state.path, file.bytes, bytes).and_then(|()| state.create(file));
+    let manifest = backup.unpack(create)?.manifest;
     check_content(&state, &manifest)?;
     StateDb::verify(&state.path)?;
     // Open it once for writing, as the switch will. That also checks that this binary supports the cluster version.
@@ -81,38 +84,17 @@ pub(crate) fn check_intact(data: &Path) -> Result<()> {
     Err(error.context("its upload has become corrupt"))
 }
 
-/// Checks the free space again before each file. Trades, or other replicas on the same disk, may be using it up.
-struct SharedDisk {
-    state: SnapshotDir,
-    /// The size of all files together.
-    bytes: u64,
-}
-
-impl Sink for SharedDisk {
-    type File = File;
-
-    fn create(&mut self, file: &SnapshotFile) -> io::Result<File> {
-        require_room(&self.state.path, file.bytes, self.bytes)?;
-        self.state.create(file)
-    }
-}
-
 /// Deletes the upload, complete or not. Blocks.
 pub(super) fn discard(data: &Path) -> Result<()> {
     discard_draft(data)?;
     if directory(data).exists() {
         // Rename it first, so that a crash cannot leave half of the files under the name of a complete upload.
-        fs::rename(directory(data), data.join(DRAFT_DIRECTORY))?;
-        File::open(data)?.sync_all()?;
+        rename_durably(&directory(data), &data.join(DRAFT_DIRECTORY))?;
     }
     discard_draft(data)
 }
 
 /// Deletes what an interrupted upload has left. Blocks.
 pub(crate) fn discard_draft(data: &Path) -> Result<()> {
-    let draft = data.join(DRAFT_DIRECTORY);
-    if draft.exists() {
-        fs::remove_dir_all(&draft).with_context(|| format!("cannot delete {}", draft.display()))?;
-    }
-    Ok(())
+    remove_directory(&data.join(DRAFT_DIRECTORY))
 }

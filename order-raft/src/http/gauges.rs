@@ -55,22 +55,17 @@ fn update_status(replica: &Replica) {
 fn update_members(replica: &Replica) {
     // Every member for which a gauge has ever been set.
     static SEEN: Mutex<BTreeSet<ReplicaId>> = Mutex::new(BTreeSet::new());
-    let leads = replica.node.status().role == Role::Leader;
     let others: Vec<_> =
         replica.view.members().members.into_iter().filter(|member| member.id != replica.view.id()).collect();
     let mut seen = SEEN.lock();
     seen.extend(others.iter().map(|member| member.id));
-    // Clear the values of removed members.
-    for removed in seen.iter().filter(|id| others.iter().all(|member| member.id != **id)) {
-        let replica = removed.to_string();
-        FOLLOWER_LAG_ENTRIES.gauge_of(&[&replica]).set(f64::NAN);
-        FOLLOWER_LAG_SECONDS.gauge_of(&[&replica]).set(f64::NAN);
-    }
-    for member in others {
-        let replica = member.id.to_string();
-        let known = |value: Option<f64>| if leads { value.unwrap_or(f64::NAN) } else { f64::NAN };
-        FOLLOWER_LAG_ENTRIES.gauge_of(&[&replica]).set(known(member.lag.map(|entries| entries as f64)));
-        FOLLOWER_LAG_SECONDS.gauge_of(&[&replica]).set(known(member.lag_ms.map(|millis| millis as f64 / 1_000.0)));
+    for id in seen.iter() {
+        // This is `None` for a removed member, which clears its values.
+        let member = others.iter().find(|member| member.id == *id);
+        let number = |value: Option<u64>| value.map_or(f64::NAN, |value| value as f64);
+        let replica = id.to_string();
+        FOLLOWER_LAG_ENTRIES.gauge_of(&[&replica]).set(number(member.and_then(|it| it.lag)));
+        FOLLOWER_LAG_SECONDS.gauge_of(&[&replica]).set(number(member.and_then(|it| it.lag_ms)) / 1_000.0);
     }
 }
 

@@ -20,7 +20,7 @@ use bazaar_protocol::{
 };
 use bazaar_runtime::{
     ApiFailure, Auth, CommonArgs, Json, JsonResponse, Query, Tls,
-    backup::{NullSink, Reader},
+    backup::Reader,
     http::blocking,
     offload,
     security::{audit::Requester, auth::tokens::Permission, tls::Identity},
@@ -142,7 +142,7 @@ async fn receive_upload(
         // A racing command may already have made a plan with the stored upload, so keep that one.
         if upload::stored(&data).is_some_and(|stored| stored.backup == backup.id()) {
             drop(permit);
-            return Ok(backup.unpack(&mut NullSink).map(drop)?);
+            return Ok(backup.unpack(|_| Ok(std::io::sink())).map(drop)?);
         }
         upload::receive(&data, backup)?;
         runtime.spawn(warn_while_unused(upload::directory(&data)));

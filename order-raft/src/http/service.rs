@@ -279,7 +279,7 @@ async fn order(
         return Err(ApiFailure::invalid("an order number must be a whole number"));
     };
     match replica.node.query(OrderByNumber(number)).await? {
-        Some(order) => Ok(JsonResponse(Data { data: OrderView::from(&order) })),
+        Some(order) => Ok(JsonResponse(Data { data: OrderView::seen_by(&order, None) })),
         None => Err(ApiFailure::new(ErrorKind::OrderNotFound, "order not found")),
     }
 }
@@ -321,7 +321,7 @@ async fn order_page(
     let page = replica.node.query(OrdersAfter { after: query.after, limit }).await?;
     let next_after = if page.more { page.items.last().map(|order| order.number) } else { None };
     Ok(JsonResponse(OrderPage {
-        data: page.items.iter().map(OrderView::from).collect(),
+        data: page.items.iter().map(|order| OrderView::seen_by(order, None)).collect(),
         next_after,
         next_before: None,
     }))

@@ -161,7 +161,7 @@ async fn a_state_of_many_chunks_arrives_whole_as_a_backup_and_for_a_repair() {
     let backup = caller.post(url(&cluster, "/admin/backup")).send().await.unwrap().bytes().await.unwrap();
     assert!(backup.len() as u64 > (CHUNKS_WAITING_MAX as u64 + 1) * CHUNK_BYTES, "only {} bytes", backup.len());
     let unpacked = tempfile::tempdir().unwrap();
-    read_archive(&backup[..], &mut SnapshotDir { path: unpacked.path().into() }).unwrap();
+    read_archive(&backup[..], |file| SnapshotDir { path: unpacked.path().into() }.create(file)).unwrap();
     assert!(has_all_rows(unpacked.path()));
 
     let corrupt = tempfile::tempdir().unwrap();

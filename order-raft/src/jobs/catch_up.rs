@@ -18,7 +18,6 @@ use tokio::{
 };
 
 use crate::{
-    leadership::view::ClusterView,
     node::Node,
     raft::{events::Events, log_store::view::recorded_log, types::RaftMetrics},
     state_machine::condition::Condition,
@@ -41,9 +40,11 @@ struct Stall {
     raft: RaftMetrics,
 }
 
-/// Where the other jobs report that this replica may have missed entries.
+/// Where the other jobs report that this replica may have missed entries. As a job, it records the end of each
+/// absence.
 pub(crate) struct Absences {
-    pub(crate) view: Arc<ClusterView>,
+    pub(crate) node: Arc<Node>,
+    pub(crate) condition: Arc<Condition>,
     pub(crate) events: Arc<Events>,
     /// The last log index when this replica last returned or lost its quorum.
     pub(crate) absent_after: watch::Sender<u64>,
@@ -52,7 +53,7 @@ pub(crate) struct Absences {
 impl Absences {
     /// Records an event indicating that this replica may be missing entries, and starts observing its catch-up.
     pub(crate) fn note(&self, event: EventDetails) {
-        self.note_as_of(&self.view.raft_metrics(), event);
+        self.note_as_of(&self.node.view.raft_metrics(), event);
     }
 
     fn note_as_of(&self, raft: &RaftMetrics, event: EventDetails) {
@@ -61,32 +62,15 @@ impl Absences {
             self.absent_after.send_replace(raft.last_log_index.unwrap_or(0));
         }
     }
-}
 
-/// The events of the unfinished catch-up, if any. It starts over at each return, but not if the quorum is lost again.
-fn since_absence(events: &[RaftEvent]) -> &[RaftEvent] {
-    let open = events.rsplit(|event| matches!(event.details, EventDetails::CaughtUp { .. })).next().unwrap_or_default();
-    let lost = || open.iter().position(|event| event.details == EventDetails::QuorumLost);
-    &open[open.iter().rposition(RaftEvent::is_return).or_else(lost).unwrap_or(open.len())..]
-}
-
-/// The job that records the end of each absence.
-pub(crate) struct CatchUpRecorder {
-    pub(crate) node: Arc<Node>,
-    pub(crate) absences: Arc<Absences>,
-    pub(crate) condition: Arc<Condition>,
-    pub(crate) events: Arc<Events>,
-}
-
-impl CatchUpRecorder {
     /// Never returns.
-    pub(crate) async fn run(self) {
+    pub(crate) async fn run(self: Arc<Self>) {
         tokio::join!(self.note_signals(), self.record());
     }
 
     /// Records one [`CaughtUp`] event for the latest call of [`Absences::note`], in a loop.
     async fn record(&self) {
-        let mut absences = self.absences.absent_after.subscribe();
+        let mut absences = self.absent_after.subscribe();
         loop {
             let log_end = *absences.borrow_and_update();
             tokio::select! {
@@ -94,7 +78,7 @@ impl CatchUpRecorder {
                 _ = absences.changed() => continue,
                 result = self.observe(log_end) => self.events.note(self.node.view.status().term, EventDetails::CaughtUp { result }),
             }
-            // `self.absences` keeps the sender alive.
+            // `self` keeps the sender alive.
             let _ = absences.changed().await;
         }
     }
@@ -167,14 +151,21 @@ impl CatchUpRecorder {
                 }
                 Some(()) = resumed.recv() => {
                     let pause = stall.take().filter(is_recent).unwrap_or_else(|| sample(Duration::ZERO));
-                    self.absences.note_as_of(&pause.raft, EventDetails::Resumed);
+                    self.note_as_of(&pause.raft, EventDetails::Resumed);
                 }
                 Ok(()) = is_isolated.changed() => if *is_isolated.borrow_and_update() {
                     self.events.note(self.node.view.status().term, EventDetails::Isolated);
                 } else {
-                    self.absences.note(EventDetails::Healed);
+                    self.note(EventDetails::Healed);
                 },
             }
         }
     }
+}
+
+/// The events of the unfinished catch-up, if any. It starts over at each return, but not if the quorum is lost again.
+fn since_absence(events: &[RaftEvent]) -> &[RaftEvent] {
+    let open = events.rsplit(|event| matches!(event.details, EventDetails::CaughtUp { .. })).next().unwrap_or_default();
+    let lost = || open.iter().position(|event| event.details == EventDetails::QuorumLost);
+    &open[open.iter().rposition(RaftEvent::is_return).or_else(lost).unwrap_or(open.len())..]
 }

@@ -38,6 +38,11 @@ pub struct Identity {
 }
 
 impl Identity {
+    /// An identity that has never started, and has no log yet.
+    fn new(replica_id: ReplicaId, incarnation: u64, cluster_id: Option<ClusterId>) -> Self {
+        Self { cluster_id, replica_id, incarnation, starts: 0, has_log: false, bootstrap_plan: None, rejoins: false }
+    }
+
     /// Loads the identity from a data directory, checks it against the arguments, and increments the start count.
     ///
     /// In a new directory it creates an identity. With `bootstrap`, the replica is an initial member of that cluster.
@@ -84,15 +89,10 @@ impl Identity {
             }
             // A first start looks the same as a replaced disk. Only `--bootstrap` guarantees that this replica has
             // never voted; without it, the replica takes an id that no cluster knows (ADR 0008).
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Self {
-                cluster_id: bootstrap.cloned(),
-                replica_id,
-                incarnation: if bootstrap.is_some() { 0 } else { new_incarnation() },
-                starts: 1,
-                has_log: false,
-                bootstrap_plan: None,
-                rejoins: false,
-            },
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+                let incarnation = if bootstrap.is_some() { 0 } else { new_incarnation() };
+                Self { starts: 1, ..Self::new(replica_id, incarnation, bootstrap.cloned()) }
+            }
             Err(error) => bail!(Fault::of_read(&file, error)),
         };
         identity.save(data)?;
@@ -101,16 +101,7 @@ impl Identity {
 
     /// Durably creates the identity of a replica that was restored from a backup and has a log.
     pub fn create_restored(data: &Path, id: RaftId, cluster_id: ClusterId) -> Result<Self> {
-        let cluster_id = Some(cluster_id);
-        let identity = Self {
-            cluster_id,
-            replica_id: id.replica,
-            incarnation: id.incarnation,
-            starts: 0,
-            has_log: true,
-            bootstrap_plan: None,
-            rejoins: false,
-        };
+        let identity = Self { has_log: true, ..Self::new(id.replica, id.incarnation, Some(cluster_id)) };
         identity.save(data)?;
         Ok(identity)
     }
@@ -118,10 +109,7 @@ impl Identity {
     /// Durably creates a new identity for a replica whose corrupt log was set aside. It has a new incarnation, so the
     /// cluster must add it as a new member.
     pub fn create_rejoining(data: &Path, replica_id: ReplicaId, cluster_id: ClusterId) -> Result<()> {
-        let cluster_id = Some(cluster_id);
-        let incarnation = new_incarnation();
-        Self { cluster_id, replica_id, incarnation, starts: 0, has_log: false, bootstrap_plan: None, rejoins: true }
-            .save(data)
+        Self { rejoins: true, ..Self::new(replica_id, new_incarnation(), Some(cluster_id)) }.save(data)
     }
 
     /// Checks that this identity, read from the directory `data`, matches `--id` and `--bootstrap`.

@@ -39,7 +39,7 @@ use super::{
     append::command_bytes,
     messages::{Appended, LinkKind, PeerHello, PeerReply, PeerStatus, ToPeer},
     raft_peer::RaftPeer,
-    snapshot_receive::{IncomingRoot, IncomingSnapshot},
+    snapshot_receive::{self, IncomingSnapshot},
     votes::{Ballot, RecentReplies},
 };
 use crate::{
@@ -77,14 +77,7 @@ pub struct PeerServerConfig<P> {
 
 /// The state that all accepted links share.
 struct Server<P> {
-    /// The Raft of this replica, which executes the calls.
-    raft: P,
-    peers: Arc<Peers>,
-    condition: Arc<Condition>,
-    on_offer: Box<dyn Fn(RaftId) + Send + Sync>,
-    on_forgotten: Box<dyn Fn(Fault) + Send + Sync>,
-    incoming: IncomingRoot,
-    on_event: OnEvent,
+    config: PeerServerConfig<P>,
     /// Why this replica rejects the snapshots of a peer.
     refusals: Problems<RaftId>,
     /// This replica's recent vote responses, so that a duplicate is recorded as an event only once.
@@ -97,18 +90,10 @@ struct Server<P> {
 /// Accepts links from the other replicas on `listener`, and executes their calls, until `shutdown`. First deletes any
 /// incomplete snapshots left by an earlier process.
 pub async fn serve_peers<P: RaftPeer>(listener: Listener, config: PeerServerConfig<P>, shutdown: CancellationToken) {
-    let PeerServerConfig { raft, peers, condition, on_offer, on_forgotten, incoming, on_event } = config;
-    let incoming = IncomingRoot::new(incoming);
-    clear(incoming.clone()).await;
+    clear(config.incoming.clone()).await;
     let links = TaskTracker::new();
     let server = Server {
-        raft,
-        peers,
-        condition,
-        on_offer,
-        on_forgotten,
-        incoming,
-        on_event,
+        config,
         refusals: Problems::default(),
         recent_replies: Mutex::default(),
         links: links.clone(),
@@ -124,8 +109,9 @@ pub async fn serve_peers<P: RaftPeer>(listener: Listener, config: PeerServerConf
 }
 
 /// Deletes the incomplete snapshots left by an earlier process in the directory `incoming`. A failure is only logged.
-async fn clear(incoming: IncomingRoot) {
-    let cleared = tokio::task::spawn_blocking(move || incoming.clear()).await.map_err(io::Error::other);
+async fn clear(incoming: PathBuf) {
+    let cleared =
+        tokio::task::spawn_blocking(move || snapshot_receive::clear(&incoming)).await.map_err(io::Error::other);
     // The outer error comes from the blocking task, the inner one from the deletion.
     if let Err(error) = cleared.and_then(|cleared| cleared) {
         tracing::error!(%error, "cannot clear the directory for received snapshots");
@@ -135,7 +121,7 @@ async fn clear(incoming: IncomingRoot) {
 /// Handles the HTTP request with which another replica opens a link. Checks who is calling and which replica it wants
 /// to reach, records the link, and spawns a task that serves the link until it closes.
 async fn accept<P: RaftPeer>(State(server): State<Arc<Server<P>>>, request: Request) -> Result<Response, ApiFailure> {
-    let Peers { own, cluster, .. } = &*server.peers;
+    let Peers { own, cluster, .. } = &*server.config.peers;
     let hello = Hello::<PeerHello>::of(&request, Identity::Replica(own.replica), cluster)?;
     let PeerHello { from, to, kind } = hello.details;
     if hello.from != Identity::Replica(from.replica) {
@@ -150,7 +136,7 @@ async fn accept<P: RaftPeer>(State(server): State<Arc<Server<P>>>, request: Requ
     }
     let (response, link) = hello.accept(cluster);
     {
-        let peer = server.peers.get(from);
+        let peer = server.config.peers.get(from);
         let mut state = peer.state();
         state.heard_at.get_or_insert_with(Instant::now);
         let broken = state.accepted[kind as usize].replace(link.sender());
@@ -188,7 +174,7 @@ impl<P: RaftPeer> Server<P> {
         // The snapshot that is being received over this link, if any. Dropping the snapshot deletes its files.
         let mut snapshot = None;
         let mut ticks = ticks(STATUS_EVERY);
-        let mut lost_leader = self.peers.lost_leader.subscribe();
+        let mut lost_leader = self.config.peers.lost_leader.subscribe();
         let mut closed = pin!(sender.closed());
         loop {
             tokio::select! {
@@ -208,7 +194,7 @@ impl<P: RaftPeer> Server<P> {
             }
         }
         // Wake the failure detector, because the closed link may mean that the leader has exited.
-        self.peers.changed.notify_waiters();
+        self.config.peers.changed.notify_waiters();
         if let Some(incomplete) = snapshot {
             // Deleting its files can take seconds.
             let _ = tokio::task::spawn_blocking(move || drop(incomplete)).await;
@@ -217,18 +203,19 @@ impl<P: RaftPeer> Server<P> {
 
     /// Collects the current status of this replica, which it sends to the peer `to`.
     fn status(&self, to: RaftId) -> Extensible<PeerStatus> {
+        let PeerServerConfig { peers, condition, .. } = &self.config;
         Extensible(PeerStatus {
             time: Timestamp::of(SystemTime::now()),
             binary_version: version::NEWEST,
-            summary: self.condition.state.summary(),
-            is_corrupt: self.condition.is_corrupt() || self.condition.hangs_for(self.peers.leader_silence_max),
-            room: *self.condition.room.lock(),
-            quorum_round_trip: *self.peers.quorum_round_trip.lock(),
-            sync_time: *self.peers.sync_time.lock(),
-            unsynced_for: *self.peers.unsynced_for.lock(),
-            is_receiving: self.peers.is_receiving(to),
-            leads_term: *self.peers.leads_term.lock(),
-            lost_leader: *self.peers.lost_leader.borrow(),
+            summary: condition.state.summary(),
+            is_corrupt: condition.is_corrupt() || condition.hangs_for(peers.leader_silence_max),
+            room: *condition.room.lock(),
+            quorum_round_trip: *peers.quorum_round_trip.lock(),
+            sync_time: *peers.sync_time.lock(),
+            unsynced_for: *peers.unsynced_for.lock(),
+            is_receiving: peers.is_receiving(to),
+            leads_term: *peers.leads_term.lock(),
+            lost_leader: *peers.lost_leader.borrow(),
         })
     }
 
@@ -243,11 +230,11 @@ impl<P: RaftPeer> Server<P> {
                 reply(link, caller, self.vote(request, Ballot::PreVote).await.map(Plain))
             }
             ToPeer::TransferLeader(request, caller) => {
-                reply(link, caller, self.raft.transfer_leader(request).await.map(Plain))
+                reply(link, caller, self.config.raft.transfer_leader(request).await.map(Plain))
             }
-            ToPeer::OfferToLead => (self.on_offer)(from),
+            ToPeer::OfferToLead => (self.config.on_offer)(from),
             ToPeer::Forgotten(entry) => self.forgotten(entry, from),
-            ToPeer::Stays(caller) => reply(link, caller, Ok(!self.condition.is_leaving.load(Ordering::SeqCst))),
+            ToPeer::Stays(caller) => reply(link, caller, Ok(!self.config.condition.is_leaving.load(Ordering::SeqCst))),
             ToPeer::SnapshotBegin(..) | ToPeer::SnapshotChunk(..) | ToPeer::SnapshotEnd(_) => {
                 unreachable!("the steps of a snapshot do not run concurrently")
             }
@@ -258,16 +245,16 @@ impl<P: RaftPeer> Server<P> {
     async fn vote(&self, request: VoteRequest<TypeConfig>, ballot: Ballot) -> Result<VoteResponse<TypeConfig>> {
         let asked = request.clone();
         let response = if ballot == Ballot::PreVote {
-            self.raft.pre_vote(asked).await?
+            self.config.raft.pre_vote(asked).await?
         } else {
             // `note_voting` holds back this replica's election timer. It is called before and after Raft syncs the vote
             // to disk, because on a slow disk the timer could otherwise start a competing election during the sync.
-            self.peers.note_voting();
-            self.raft.vote(asked).await.inspect(|_| self.peers.note_voting())?
+            self.config.peers.note_voting();
+            self.config.raft.vote(asked).await.inspect(|_| self.config.peers.note_voting())?
         };
         let event = self.recent_replies.lock().note(&request, &response, ballot, Instant::now());
         if let Some(event) = event {
-            (self.on_event)(response.vote.leader_id.term, event);
+            (self.config.on_event)(response.vote.leader_id.term, event);
         }
         Ok(response)
     }
@@ -281,18 +268,18 @@ impl<P: RaftPeer> Server<P> {
         lease: Duration,
         from: RaftId,
     ) -> Result<Appended> {
-        let Peers { promises, clock, .. } = &*self.peers;
+        let Peers { promises, clock, .. } = &*self.config.peers;
         let term = request.vote.leader_id.term;
         // Record the message before Raft stores it, or a slow disk here would look like a silent leader.
         self.note_leader_alive(from, request.leader_commit);
         if let Some(last) = request.entries.last() {
-            self.peers.get(from).state().resent.note_append(last.log_id, command_bytes(&request));
+            self.config.peers.get(from).state().resent.note_append(last.log_id, command_bytes(&request));
         }
         promises.lock().give(term, lease, clock.now());
-        if !has_room_for(&request.entries, *self.condition.room.lock()) {
+        if !has_room_for(&request.entries, *self.config.condition.room.lock()) {
             return Err(anyhow!("its disk is full"));
         }
-        let response = self.raft.append(request).await?;
+        let response = self.config.raft.append(request).await?;
         // Raft has now seen `term`, and rejects earlier leaders. Before the append, those leaders could still have
         // obtained new promises, so the remaining time must be read afterwards.
         let earlier_leases = promises.lock().remaining_before(term, clock.now());
@@ -302,10 +289,10 @@ impl<P: RaftPeer> Server<P> {
     /// Records that a message has arrived from `leader`, with this commit index.
     fn note_leader_alive(&self, leader: RaftId, committed: Option<LogId>) {
         let now = Some(Instant::now());
-        self.peers.get(leader).state().heard_at = now;
-        *self.peers.progress_at.lock() = now;
+        self.config.peers.get(leader).state().heard_at = now;
+        *self.config.peers.progress_at.lock() = now;
         if let Some(committed) = committed {
-            self.condition.record_leader_commit(committed.index);
+            self.config.condition.record_leader_commit(committed.index);
         }
     }
 
@@ -313,7 +300,7 @@ impl<P: RaftPeer> Server<P> {
     /// have counted that acknowledgement for a commit. If this replica kept its vote, it could elect a leader that is
     /// missing the entry too, which violates Leader Completeness (Raft paper, section 5.4.3).
     fn forgotten(&self, entry: LogId, leader: RaftId) {
-        (self.on_forgotten)(Fault::corrupt(format!(
+        (self.config.on_forgotten)(Fault::corrupt(format!(
             "its log is missing entry {}, which it acknowledged to replica {}: the data directory is an old copy, \
              or the disk has lost writes",
             entry.index, leader.replica
@@ -326,7 +313,7 @@ impl<P: RaftPeer> Server<P> {
         work: impl FnOnce() -> io::Result<T> + Send + 'static,
     ) -> Result<T> {
         let result = tokio::task::spawn_blocking(work).await?;
-        result.map_err(|error| anyhow!("{}: {error}", self.incoming.path().display()))
+        result.map_err(|error| anyhow!("{}: {error}", self.config.incoming.display()))
     }
 
     /// Handles one step of a snapshot transfer: the offer, a chunk, or the end (InstallSnapshot in the Raft paper,
@@ -341,11 +328,11 @@ impl<P: RaftPeer> Server<P> {
     ) -> Option<IncomingSnapshot> {
         let (caller, continued) = match (step, incoming) {
             (ToPeer::SnapshotBegin(offer, caller), _) => {
-                let root = self.incoming.clone();
+                let root = self.config.incoming.clone();
                 (caller, self.run_blocking(move || IncomingSnapshot::begin(&root, *offer)).await)
             }
             (ToPeer::SnapshotChunk(chunk, caller), Some(mut snapshot)) => {
-                self.peers.get(from).state().resent.note_chunk();
+                self.config.peers.get(from).state().resent.note_chunk();
                 (caller, self.run_blocking(move || snapshot.write_chunk(&chunk).map(|()| snapshot)).await)
             }
             (ToPeer::SnapshotEnd(caller), Some(snapshot)) => {
@@ -374,17 +361,17 @@ impl<P: RaftPeer> Server<P> {
     /// Raft. Records an event if the snapshot advanced this replica's state.
     async fn install(&self, snapshot: IncomingSnapshot, from: RaftId) -> Result<SnapshotResponse<TypeConfig>> {
         let received = self.run_blocking(move || snapshot.finish()).await?;
-        let _installing = self.condition.installing.lock().await;
+        let _installing = self.config.condition.installing.lock().await;
         let (term, event) = received.event();
         let covers = received.last_log_id();
         // Raft ignores a snapshot from a deposed leader, and one that is not ahead of what this replica has committed.
         // Note the last applied entry now, so that the check below records no event for such a snapshot.
-        let applied = self.condition.state.summary().position.last_applied;
-        let response = received.install(self.raft.clone()).await?;
+        let applied = self.config.condition.state.summary().position.last_applied;
+        let response = received.install(self.config.raft.clone()).await?;
         // The transfer succeeded, so forget why earlier snapshots from this leader were rejected.
         self.refusals.end(&from);
         if response.vote.leader_id.term == term && applied < covers {
-            (self.on_event)(term, event);
+            (self.config.on_event)(term, event);
         }
         Ok(response)
     }

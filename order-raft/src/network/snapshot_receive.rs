@@ -3,16 +3,13 @@
 use std::{
     fs::{self, File},
     io::{self, Write},
-    path::{Path, PathBuf},
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
+    path::Path,
 };
 
 use bazaar_protocol::status::events::EventDetails;
-use bazaar_runtime::telemetry::process::require_space;
+use bazaar_runtime::{storage::files::Scratch, telemetry::process::require_space};
 use openraft::raft::SnapshotResponse;
+use uuid::Uuid;
 
 use super::{messages::SnapshotOffer, raft_peer::RaftPeer, snapshot_send::SNAPSHOT_CHUNK_BYTES_MAX};
 use crate::{
@@ -22,65 +19,22 @@ use crate::{
 
 const PREFIX: &str = "incoming-";
 
-/// The directory in which each incoming snapshot gets its own temporary subdirectory.
-#[derive(Debug, Clone)]
-pub struct IncomingRoot {
-    path: PathBuf,
-    /// The number in the name of the next temporary directory.
-    next: Arc<AtomicU64>,
-}
-
-impl IncomingRoot {
-    pub fn new(path: PathBuf) -> Self {
-        Self { path, next: Arc::new(AtomicU64::new(1)) }
-    }
-
-    pub fn path(&self) -> &Path {
-        &self.path
-    }
-
-    /// Deletes incomplete snapshots left by an earlier process. Blocks.
-    pub(super) fn clear(&self) -> io::Result<()> {
-        fs::create_dir_all(&self.path)?;
-        for entry in fs::read_dir(&self.path)? {
-            let entry = entry?;
-            if entry.file_name().as_encoded_bytes().starts_with(PREFIX.as_bytes()) {
-                fs::remove_dir_all(entry.path())?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Creates an empty, uniquely named directory for the files of one incoming snapshot.
-    fn new_directory(&self) -> io::Result<IncomingDirectory> {
-        let path = self.path.join(format!("{PREFIX}{}", self.next.fetch_add(1, Ordering::Relaxed)));
-        fs::create_dir_all(&self.path)?;
-        fs::create_dir(&path)?;
-        Ok(IncomingDirectory { path })
-    }
-}
-
-/// The temporary directory of one snapshot. Dropping this value deletes the directory.
-#[derive(Debug)]
-struct IncomingDirectory {
-    path: PathBuf,
-}
-
-impl Drop for IncomingDirectory {
-    fn drop(&mut self) {
-        match fs::remove_dir_all(&self.path) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                tracing::warn!(%error, directory = %self.path.display(), "cannot delete the directory of a received snapshot");
-            }
-            _ => {}
+/// Deletes the incomplete snapshots that an earlier process has left in the directory `root`. Blocks.
+pub(super) fn clear(root: &Path) -> io::Result<()> {
+    fs::create_dir_all(root)?;
+    for entry in fs::read_dir(root)? {
+        let entry = entry?;
+        if entry.file_name().as_encoded_bytes().starts_with(PREFIX.as_bytes()) {
+            fs::remove_dir_all(entry.path())?;
         }
     }
+    Ok(())
 }
 
 /// A snapshot that is being received. Its methods block.
 #[derive(Debug)]
 pub struct IncomingSnapshot {
-    directory: IncomingDirectory,
+    directory: Scratch,
     offer: SnapshotOffer,
     /// The index in `offer.files` of the file that the next chunk belongs to.
     position: usize,
@@ -89,14 +43,15 @@ pub struct IncomingSnapshot {
 }
 
 impl IncomingSnapshot {
-    /// Checks the offer and the free disk space, and creates the directory.
-    pub fn begin(root: &IncomingRoot, offer: SnapshotOffer) -> io::Result<Self> {
+    /// Checks the offer and the free disk space, and creates a directory for the snapshot inside `root`.
+    pub fn begin(root: &Path, offer: SnapshotOffer) -> io::Result<Self> {
         // The names come from the network and become paths, so they must not escape the directory.
         check_manifest(&offer.files)?;
         let bytes = offer.files.iter().fold(0, |sum: u64, file| sum.saturating_add(file.bytes));
-        let directory = root.new_directory()?;
+        let directory = Scratch(root.join(format!("{PREFIX}{}", Uuid::new_v4())));
+        fs::create_dir_all(&directory.0)?;
         // Reject the snapshot before it fills the disk, because a failed log write would terminate the process.
-        require_space(&root.path, bytes)?;
+        require_space(root, bytes)?;
         let mut incoming = Self { directory, offer, position: 0, open: None };
         incoming.open_next()?;
         Ok(incoming)
@@ -107,7 +62,7 @@ impl IncomingSnapshot {
     fn open_next(&mut self) -> io::Result<()> {
         self.open = None;
         while let Some(file) = self.offer.files.get(self.position) {
-            let created = File::create_new(self.path().join(&file.name))?;
+            let created = File::create_new(self.directory.0.join(&file.name))?;
             if file.bytes > 0 {
                 self.open = Some((created, file.bytes));
                 break;
@@ -115,10 +70,6 @@ impl IncomingSnapshot {
             self.position += 1;
         }
         Ok(())
-    }
-
-    fn path(&self) -> &Path {
-        &self.directory.path
     }
 
     /// Appends the next received bytes to the current file of the snapshot, and moves on to the next file when this one
@@ -145,7 +96,7 @@ impl IncomingSnapshot {
         if let Some(file) = self.offer.files.get(self.position) {
             return Err(mismatch(&format!("the transfer ended before the end of '{}'", file.name)));
         }
-        let dir = SnapshotDir { path: self.directory.path.clone() };
+        let dir = SnapshotDir { path: self.directory.0.clone() };
         // Raft purges its log after the installation. These files are then the only copy of the entries on this
         // replica, so they must be durable first.
         dir.sync()?;
@@ -157,14 +108,14 @@ impl IncomingSnapshot {
 /// A complete and verified snapshot.
 #[derive(Debug)]
 pub struct ReceivedSnapshot {
-    directory: IncomingDirectory,
+    directory: Scratch,
     offer: SnapshotOffer,
 }
 
 impl ReceivedSnapshot {
     /// The directory with the files. It is deleted when this value is dropped.
     pub fn path(&self) -> &Path {
-        &self.directory.path
+        &self.directory.0
     }
 
     /// The last log entry that the snapshot covers.
@@ -184,7 +135,7 @@ impl ReceivedSnapshot {
     /// state machine is done with it, even if the sender disconnects.
     pub(super) async fn install<P: RaftPeer>(self, peer: P) -> anyhow::Result<SnapshotResponse<TypeConfig>> {
         let task = tokio::spawn(async move {
-            let received = SnapshotDir { path: self.directory.path.clone() };
+            let received = SnapshotDir { path: self.directory.0.clone() };
             peer.install(self.offer.vote, self.offer.meta, received).await
         });
         task.await?

@@ -69,13 +69,13 @@ pub(crate) async fn send(
     meta: SnapshotMeta,
     dir: SnapshotDir,
 ) -> Result<SnapshotResponse<TypeConfig>, PeerError> {
-    let (files, mut chunks) = run_blocking(move || {
+    let (files, opened) = run_blocking(move || {
         let files = dir.files()?;
         // Open all files now. During a slow transfer, newer snapshots can replace this one, and its directory is
         // deleted.
         let opened = files.iter().map(|file| Ok((File::open(dir.path.join(&file.name))?, file.bytes)));
-        let chunks = Chunks { files: opened.collect::<io::Result<_>>()? };
-        Ok((files, chunks))
+        let opened = opened.collect::<io::Result<Vec<_>>>()?;
+        Ok((files, opened))
     })
     .await?;
     let mut transfer = Transfer { unfinished: Some(link) };
@@ -84,10 +84,15 @@ pub(crate) async fn send(
     call(link, |caller| ToPeer::SnapshotBegin(offer, caller)).await?;
     // Chunks in flight keep the network and both disks busy. The limit bounds memory use if the peer is slow.
     let mut in_flight = VecDeque::with_capacity(CHUNKS_IN_FLIGHT_MAX);
-    while let Some(chunk) = chunks.next().await? {
-        in_flight.push_back(call(link, move |caller| ToPeer::SnapshotChunk(chunk, caller)));
-        if in_flight.len() == CHUNKS_IN_FLIGHT_MAX {
-            in_flight.pop_front().expect("the queue is full").await?;
+    for (mut file, mut bytes_left) in opened {
+        while bytes_left > 0 {
+            let chunk;
+            (file, chunk) = run_blocking(move || read_chunk(file, bytes_left)).await?;
+            bytes_left -= chunk.len() as u64;
+            in_flight.push_back(call(link, move |caller| ToPeer::SnapshotChunk(chunk, caller)));
+            if in_flight.len() == CHUNKS_IN_FLIGHT_MAX {
+                in_flight.pop_front().expect("the queue is full").await?;
+            }
         }
     }
     for accepted in in_flight {
@@ -96,27 +101,6 @@ pub(crate) async fn send(
     let Plain(response) = call(link, ToPeer::SnapshotEnd).await?;
     transfer.unfinished = None;
     Ok(response)
-}
-
-/// Reads the files of a snapshot in chunks.
-struct Chunks {
-    /// The files to send, each with the number of bytes left to read.
-    files: VecDeque<(File, u64)>,
-}
-
-impl Chunks {
-    /// Reads the next chunk of the snapshot; `None` when all files have been read. A chunk never spans two files.
-    async fn next(&mut self) -> Result<Option<Bytes>, PeerError> {
-        // A file returns to the front of the queue after each read, until no bytes are left.
-        while let Some((file, bytes_left)) = self.files.pop_front() {
-            if bytes_left > 0 {
-                let (file, chunk) = run_blocking(move || read_chunk(file, bytes_left)).await?;
-                self.files.push_front((file, bytes_left - chunk.len() as u64));
-                return Ok(Some(chunk));
-            }
-        }
-        Ok(None)
-    }
 }
 
 /// Reads the next `CHUNK_BYTES` of `file`, or only `bytes_left` if that is less. Returns the file along with the chunk,

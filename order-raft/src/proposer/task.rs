@@ -125,7 +125,7 @@ impl ProposerTask {
         let event = match result {
             Ok((index, applied)) => {
                 self.applied_at.insert(index, Instant::now());
-                ProposerEvent::Applied { proposal, index, decisions: applied.decisions }
+                ProposerEvent::Applied { proposal, index, decisions: applied }
             }
             Err(error) => {
                 tracing::debug!(proposal, %error, "proposal failed");

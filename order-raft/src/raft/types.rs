@@ -63,16 +63,7 @@ impl fmt::Display for LogCommand {
 }
 
 /// The result of applying an entry: one decision per item, in the command's order; none for Raft's own entries.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct AppliedCommand {
-    pub decisions: Vec<Decision>,
-}
-
-impl fmt::Display for AppliedCommand {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} decisions", self.decisions.len())
-    }
-}
+pub type AppliedCommand = Vec<Decision>;
 
 /// A replica's Raft id: its number and its incarnation.
 ///
@@ -82,12 +73,12 @@ impl fmt::Display for AppliedCommand {
 pub struct RaftId {
     /// The replica's number in the configuration.
     pub replica: ReplicaId,
-    /// A random number, stored in the data directory; 0 if the cluster was started with `--bootstrap` or from a backup.
+    /// A random number, stored in the data directory; 0 if the cluster was started with `--bootstrap`.
     pub incarnation: u64,
 }
 
 impl RaftId {
-    /// The id of a member of a cluster that was started with `--bootstrap` or from a backup.
+    /// The id of a member of a cluster that was started with `--bootstrap`.
     pub fn initial(replica: ReplicaId) -> Self {
         Self { replica, incarnation: 0 }
     }
@@ -116,12 +107,6 @@ pub struct Member {
     pub peers: String,
     pub service: String,
     pub admin: String,
-}
-
-impl fmt::Display for Member {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.peers)
-    }
 }
 
 openraft::declare_raft_types!(

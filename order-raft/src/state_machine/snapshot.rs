@@ -13,15 +13,15 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail};
-use bazaar_runtime::storage::data_dir::write_durably;
+use bazaar_runtime::storage::{
+    data_dir::write_durably,
+    files::{Scratch, remove_directory, rename_durably},
+};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::store::{LastApplied, StateDb};
-use crate::{
-    raft::{data_dir::REPLACEMENT_DIRECTORY, fault::Fault, types::LogId},
-    snapshot_dir::SnapshotDir,
-};
+use crate::raft::{data_dir::REPLACEMENT_DIRECTORY, fault::Fault, types::LogId};
 
 const CURRENT: &str = "CURRENT";
 /// How many checkpoints are kept: the newest, and the previous one, which a follower may still be receiving.
@@ -49,17 +49,9 @@ pub struct Generations {
 /// A checkpoint that is deleted when it is dropped, or on the next start after a crash.
 #[derive(Debug)]
 pub struct TemporaryCheckpoint {
-    pub dir: SnapshotDir,
+    pub dir: Scratch,
     /// Released after the directory is deleted.
     _permit: OwnedSemaphorePermit,
-}
-
-impl Drop for TemporaryCheckpoint {
-    fn drop(&mut self) {
-        if let Err(error) = fs::remove_dir_all(&self.dir.path) {
-            tracing::warn!(directory = %self.dir.path.display(), %error, "cannot delete a temporary checkpoint");
-        }
-    }
 }
 
 /// What is known about the newest checkpoint when another one is created.
@@ -85,7 +77,7 @@ impl Generations {
             temporary: root.join("lent"),
             temporary_permit: Arc::new(Semaphore::new(1)),
         };
-        this.remove_temporary()?;
+        remove_directory(&this.temporary)?;
         let found = directories(&this.state)?;
         // The directory is new, or the whole state is lost. The caller checks whether the log can rebuild it.
         if found.is_empty() {
@@ -104,7 +96,7 @@ impl Generations {
         // and the leader sends it again. After the switch, the replaced one is.
         for directory in found {
             if directory != current {
-                remove(&directory)?;
+                remove_directory(&directory)?;
             }
         }
         Ok(this)
@@ -118,7 +110,7 @@ impl Generations {
             // A crash interrupted its creation or its deletion. Raft does not rely on it in either case.
             if is_incomplete(&directory) {
                 tracing::warn!(directory = %directory.display(), "deleting an incomplete checkpoint");
-                remove(&directory)?;
+                remove_directory(&directory)?;
                 continue;
             }
             match checked_position(&directory) {
@@ -151,10 +143,8 @@ impl Generations {
         let newest =
             directories(&self.state)?.iter().filter_map(|directory| generation_number(directory)).max().unwrap_or(0);
         let path = self.state.join(generation_name(newest + 1));
-        fs::rename(received, &path)
-            .with_context(|| format!("cannot rename {} to {}", received.display(), path.display()))?;
         // The new name must be durable before `CURRENT` refers to it.
-        fs::File::open(&self.state)?.sync_all()?;
+        rename_durably(received, &path)?;
         Ok(path)
     }
 
@@ -206,9 +196,7 @@ impl Generations {
     fn try_create(&self, db: &StateDb, newest: Newest) -> Result<(LastApplied, PathBuf)> {
         // A checkpoint gets its name only when it is complete, so a crash cannot leave a partial one that looks valid.
         let draft = self.snapshots.join("draft");
-        if draft.exists() {
-            remove(&draft)?;
-        }
+        remove_directory(&draft)?;
         // The `snapshots` directory may have been deleted.
         fs::create_dir_all(&self.snapshots).with_context(|| format!("cannot create {}", self.snapshots.display()))?;
         db.checkpoint(&draft)?;
@@ -220,15 +208,13 @@ impl Generations {
         let path = self.snapshots.join(checkpoint_name(position.last_applied));
         // If nothing was applied since the last checkpoint, keep that one: a follower may be receiving its files.
         if path.exists() && self.is_newest(&path) && newest == Newest::Trusted {
-            remove(&draft)?;
+            remove_directory(&draft)?;
         } else {
             if path.exists() {
-                remove(&self.set_aside(&path)?)?;
+                remove_directory(&self.set_aside(&path)?)?;
             }
-            fs::rename(&draft, &path)
-                .with_context(|| format!("cannot rename {} to {}", draft.display(), path.display()))?;
             // Raft may purge the log up to this checkpoint next, so the name must survive a power failure.
-            fs::File::open(&self.snapshots)?.sync_all()?;
+            rename_durably(&draft, &path)?;
         }
         let mut newest = self.newest.lock();
         // A snapshot that was installed in the meantime may be newer.
@@ -243,14 +229,9 @@ impl Generations {
     /// Creates a checkpoint for a backup, which is deleted when it is dropped. Returns `None` while another one exists.
     pub fn make_temporary_checkpoint(&self, db: &StateDb) -> Result<Option<TemporaryCheckpoint>> {
         let Ok(permit) = Arc::clone(&self.temporary_permit).try_acquire_owned() else { return Ok(None) };
-        self.remove_temporary()?;
+        remove_directory(&self.temporary)?;
         db.checkpoint(&self.temporary)?;
-        Ok(Some(TemporaryCheckpoint { dir: SnapshotDir { path: self.temporary.clone() }, _permit: permit }))
-    }
-
-    /// Deletes the temporary checkpoint of an earlier backup, if one was left behind.
-    fn remove_temporary(&self) -> Result<()> {
-        if self.temporary.exists() { remove(&self.temporary) } else { Ok(()) }
+        Ok(Some(TemporaryCheckpoint { dir: Scratch(self.temporary.clone()), _permit: permit }))
     }
 
     /// The position and the directory of the newest usable checkpoint, if any.
@@ -270,7 +251,7 @@ impl Generations {
         all.sort();
         // Corrupt checkpoints can have later names than the one in use, so the filter protects that one explicitly.
         for directory in all.iter().rev().skip(CHECKPOINTS_KEPT).filter(|directory| !self.is_newest(directory)) {
-            remove(&self.set_aside(directory)?)?;
+            remove_directory(&self.set_aside(directory)?)?;
         }
         Ok(())
     }
@@ -279,9 +260,7 @@ impl Generations {
     /// looks like a complete one.
     fn set_aside(&self, checkpoint: &Path) -> Result<PathBuf> {
         let aside = self.snapshots.join(SET_ASIDE);
-        fs::rename(checkpoint, &aside)
-            .with_context(|| format!("cannot rename {} to {}", checkpoint.display(), aside.display()))?;
-        fs::File::open(&self.snapshots)?.sync_all()?;
+        rename_durably(checkpoint, &aside)?;
         Ok(aside)
     }
 }
@@ -359,11 +338,6 @@ fn generation_number(directory: &Path) -> Option<u64> {
     directory.file_name()?.to_str()?.strip_prefix("generation-")?.parse().ok()
 }
 
-/// Deletes a directory recursively.
-fn remove(directory: &Path) -> Result<()> {
-    fs::remove_dir_all(directory).with_context(|| format!("cannot delete {}", directory.display()))
-}
-
 /// The paths of the directories directly inside `parent`, in no particular order. A missing `parent` has none.
 fn directories(parent: &Path) -> Result<Vec<PathBuf>> {
     let entries = match fs::read_dir(parent) {
@@ -394,7 +368,7 @@ mod tests {
     fn a_start_goes_on_if_the_checkpoints_are_deleted_during_it() {
         let root = tempfile::tempdir().unwrap();
         let generations = Generations::open(root.path()).unwrap();
-        remove(&generations.snapshots).unwrap();
+        remove_directory(&generations.snapshots).unwrap();
         generations.find_newest_checkpoint().unwrap();
         assert_eq!(generations.newest_checkpoint(), None);
     }

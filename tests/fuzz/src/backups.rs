@@ -9,7 +9,7 @@ use std::{
 
 use arbitrary::{Result, Unstructured};
 use bazaar_order_raft::snapshot_dir::{SnapshotFile, check_manifest};
-use bazaar_runtime::backup::{Archive, ArchiveError, FORMAT, Files, Manifest, Sink, Verified, read_archive};
+use bazaar_runtime::backup::{Archive, ArchiveError, FORMAT, Files, Manifest, Verified, read_archive};
 
 use super::{selected, with_selector};
 
@@ -33,9 +33,7 @@ impl Files for &Contents {
     }
 }
 
-impl Sink for Contents {
-    type File = Written;
-
+impl Contents {
     fn create(&mut self, file: &SnapshotFile) -> io::Result<Written> {
         let content = Rc::default();
         let before = self.0.insert(file.name.clone(), Rc::clone(&content));
@@ -70,7 +68,7 @@ pub(crate) fn backups(bytes: &[u8]) -> bool {
 /// Reads an archive. If it is accepted, it must contain exactly the files of its manifest, and survive a round trip.
 fn read(archive: &[u8]) -> Option<(Verified, Contents)> {
     let mut contents = Contents::default();
-    let verified = read_archive(archive, &mut contents).ok()?;
+    let verified = read_archive(archive, |file| contents.create(file)).ok()?;
     assert_eq!(verified.bytes, archive.len() as u64);
     let names: Vec<&String> = contents.0.keys().collect();
     assert_eq!(names.len(), verified.manifest.files.len());
@@ -80,7 +78,8 @@ fn read(archive: &[u8]) -> Option<(Verified, Contents)> {
     }
     let written = write(&verified.manifest, &contents);
     let mut written_contents = Contents::default();
-    let reread = read_archive(&written[..], &mut written_contents).expect("a written archive can be read");
+    let reread =
+        read_archive(&written[..], |file| written_contents.create(file)).expect("a written archive can be read");
     assert_eq!((&reread.manifest, &written_contents), (&verified.manifest, &contents));
     Some((verified, contents))
 }
@@ -162,7 +161,8 @@ fn corrupt(u: &mut Unstructured<'_>) -> Result<bool> {
         1 => corrupt.truncate(place),
         _ => corrupt.insert(place, u.arbitrary()?),
     }
-    let error = read_archive(&corrupt[..], &mut Contents::default()).expect_err("a corrupt backup is rejected");
+    let mut unpacked = Contents::default();
+    let error = read_archive(&corrupt[..], |file| unpacked.create(file)).expect_err("a corrupt backup is rejected");
     assert!(!matches!(error, ArchiveError::Unreadable(_) | ArchiveError::Unwritable(_)), "{error}");
     Ok(true)
 }

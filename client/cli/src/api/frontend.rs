@@ -10,7 +10,7 @@ use bazaar_runtime::{Caller, dns};
 use bazaar_shop::{AccountId, StockName};
 use futures::FutureExt;
 use reqwest::{RequestBuilder, Url};
-use serde::{Serialize, de::DeserializeOwned};
+use serde::Serialize;
 use stock_bazaar::{
     Bazaar, CacheUse,
     http::{self, BufferedResponse, READ_TIMEOUT},
@@ -175,21 +175,6 @@ pub async fn find_orders(
 /// Whether a string is a valid `http://` or `https://` URL.
 pub fn is_http(url: &str) -> bool {
     Url::parse(url).is_ok_and(|parsed| matches!(parsed.scheme(), "http" | "https") && parsed.has_host())
-}
-
-/// Gets JSON from any bazaar process.
-pub async fn get_json<T: DeserializeOwned>(caller: &Caller, url: &str, timeout: Duration) -> Result<T, Failure> {
-    send(caller.get(url).timeout(timeout)).await?.json()
-}
-
-/// Posts JSON to any bazaar process, and returns its JSON response.
-pub async fn post_json<Q: Serialize, T: DeserializeOwned>(
-    caller: &Caller,
-    url: &str,
-    body: &Q,
-    timeout: Duration,
-) -> Result<T, Failure> {
-    send(caller.post(url).json(body).timeout(timeout)).await?.json()
 }
 
 /// Sends a request and reads the whole response. Resolving a new host name does not count towards the timeout.

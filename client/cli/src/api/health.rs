@@ -51,7 +51,7 @@ async fn ask(replicas: &[Replica]) -> Vec<Result<Health, Failure>> {
 fn combine(replicas: &[Replica], responses: Vec<Result<Health, Failure>>) -> Overview {
     let reports = replicas.iter().zip(responses).map(|(replica, response)| {
         let why = |failure| absence(&failure, replica.is_paused).unwrap_or_else(|| Absence::Down(reason(&failure)));
-        ReplicaReport { id: replica.id, health: response.map_err(why), leads_for: None }
+        ReplicaReport { id: replica.id, health: response.map_err(why) }
     });
     Overview::new(reports.collect())
 }

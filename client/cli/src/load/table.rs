@@ -1,6 +1,6 @@
 //! Tables of measurements.
 
-use crate::output::{table, table_text};
+use crate::output::table;
 
 /// One row of a table of measurements. Each cell is added with its column heading.
 #[derive(Debug, Default)]
@@ -24,5 +24,5 @@ pub fn results_table(rows: impl IntoIterator<Item = ResultRow>, colour: bool) ->
     let Some(first) = rows.peek() else { return String::new() };
     let mut table = table(&first.headings, colour);
     table.add_rows(rows.map(|row| row.cells));
-    table_text(&table)
+    table.trim_fmt()
 }

@@ -29,13 +29,13 @@ pub fn with_hint(failure: &Failure) -> String {
 /// How a command ended. [`Exit::meaning`] explains each.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Exit {
-    Success,
-    Failed,
-    Usage,
-    Unavailable,
-    Unknown,
-    Refused,
-    Interrupted,
+    Success = 0,
+    Failed = 1,
+    Usage = 2,
+    Unavailable = 3,
+    Unknown = 4,
+    Refused = 5,
+    Interrupted = 130,
 }
 
 impl Exit {
@@ -45,15 +45,7 @@ impl Exit {
 
     /// The exit code of the process.
     pub fn code(self) -> u8 {
-        match self {
-            Self::Success => 0,
-            Self::Failed => 1,
-            Self::Usage => 2,
-            Self::Unavailable => 3,
-            Self::Unknown => 4,
-            Self::Refused => 5,
-            Self::Interrupted => 130,
-        }
+        self as u8
     }
 
     /// Explains the exit code in one line, for the help.

@@ -37,7 +37,7 @@ pub mod verdicts;
 use std::{fmt::Display, path::Path, pin::pin, time::Duration};
 
 use anyhow::{Context as _, Result, anyhow};
-pub use bazaar_protocol::status::health::counted;
+pub use bazaar_protocol::{status::health::counted, text::abridged};
 use comfy_table::{Cell, Color, ContentArrangement, Table, presets};
 use serde::Serialize;
 use tokio::time::timeout;
@@ -131,12 +131,6 @@ pub fn table(header: &[&str], colour: bool) -> Table {
         table.force_no_tty();
     }
     table
-}
-
-/// A table as text, without trailing spaces.
-pub fn table_text(table: &Table) -> String {
-    let lines: Vec<String> = table.lines().map(|line| line.trim_end().to_owned()).collect();
-    lines.join("\n")
 }
 
 /// Word-wraps text to `width` characters. A longer word gets its own line.

@@ -129,14 +129,10 @@ pub fn live_line(format: Format) -> ProgressBar {
     line
 }
 
-/// Chooses where progress is drawn: on stderr if the output is text and that is a capable terminal, and nowhere
-/// otherwise.
+/// Chooses where progress is drawn: on stderr, unless the output is JSON. indicatif itself hides it if stderr is not
+/// a capable terminal.
 fn draw_target(format: Format) -> ProgressDrawTarget {
-    if format == Format::Table && io::stderr().is_terminal() && !is_dumb_terminal() {
-        ProgressDrawTarget::stderr()
-    } else {
-        ProgressDrawTarget::hidden()
-    }
+    if format == Format::Table { ProgressDrawTarget::stderr() } else { ProgressDrawTarget::hidden() }
 }
 
 /// Receives Ctrl-C, SIGTERM and SIGHUP. Once an instance has been created, these signals no longer terminate the
@@ -194,9 +190,4 @@ pub async fn until_interrupted(endless: impl Future<Output = Result<()>>) -> Res
         result = endless => result,
         _ = signals.next() => Ok(()),
     }
-}
-
-/// Whether the terminal does not support escape sequences, as in an editor's shell.
-fn is_dumb_terminal() -> bool {
-    std::env::var_os("TERM").is_some_and(|name| name == "dumb")
 }

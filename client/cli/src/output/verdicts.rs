@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-use crate::output::{COLUMNS, Report, table, table_text, verdict_cell, wrapped};
+use crate::output::{COLUMNS, Report, abridged, table, verdict_cell, wrapped};
 
 /// The maximum number of problems that one row lists. Further problems are only counted.
 const PROBLEMS_SHOWN_MAX: usize = 3;
@@ -37,11 +37,7 @@ impl Row {
         if problems.is_empty() {
             return Self::pass(name, when_passed);
         }
-        let mut details = problems[..problems.len().min(PROBLEMS_SHOWN_MAX)].join("; ");
-        if problems.len() > PROBLEMS_SHOWN_MAX {
-            details += &format!("; and {} more", problems.len() - PROBLEMS_SHOWN_MAX);
-        }
-        Self::fail(name, details)
+        Self::fail(name, abridged(problems.iter(), PROBLEMS_SHOWN_MAX, "; "))
     }
 }
 
@@ -77,7 +73,7 @@ fn rows_text(rows: &[Row], colour: bool) -> String {
         let details = if fits(row) { row.details.as_str() } else { "" };
         table.add_row([verdict, row.name.as_str().into(), details.into()]);
     }
-    let mut lines: Vec<String> = table_text(&table).lines().map(str::to_owned).collect();
+    let mut lines: Vec<String> = table.trim_fmt().lines().map(str::to_owned).collect();
     // The first line is the header.
     for (line, row) in lines.iter_mut().skip(1).zip(rows) {
         if !fits(row) {

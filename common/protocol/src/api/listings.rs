@@ -286,14 +286,7 @@ fn listing_response(name: StockName, decision: Decision) -> Decided {
         Some(Outcome::Listed { stock_version, shortfall }) => Ok(ListingReceipt { name, stock_version, shortfall }),
         Some(Outcome::Rejected(rejection)) => Err(rejection.into()),
         // The key belongs to another operation.
-        _ => Err(listing_key_reused()),
+        _ => Err(ApiError::key_reused()),
     };
     Decided { result, is_replay: decision.is_replay() }
-}
-
-/// The error for a stock change whose idempotency key was already used for a different request.
-fn listing_key_reused() -> ApiError {
-    let mut error = ApiError::key_reused();
-    error.message = "the idempotency key belongs to another request; use a new key for this change".into();
-    error
 }

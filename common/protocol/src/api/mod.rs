@@ -105,19 +105,7 @@ pub struct StockView {
 #[doc(hidden)]
 impl From<&Stock> for StockView {
     fn from(stock: &Stock) -> Self {
-        Self {
-            name: stock.name,
-            price: stock.price,
-            quantity: stock.quantity(),
-            on_hand: stock.on_hand,
-            open: stock.is_open,
-            trade_volume: stock.trade_volume,
-            version: stock.version,
-            held: stock.held,
-            sellers: stock.sellers,
-            max_quantity: stock.max_quantity,
-            max_per_account: stock.max_per_account,
-        }
+        admin::InventoryStock::from(stock).view()
     }
 }
 
@@ -388,14 +376,6 @@ pub struct OrderView {
     pub returned: Option<u64>,
     /// The idempotency key, or a placeholder if the trade was sent with another token.
     pub key: IdempotencyKey,
-}
-
-#[cfg(feature = "internal")]
-impl From<&ReadOrder> for OrderView {
-    /// Builds the JSON form of an order for a client without a token.
-    fn from(order: &ReadOrder) -> Self {
-        Self::seen_by(order, None)
-    }
 }
 
 #[doc(hidden)]

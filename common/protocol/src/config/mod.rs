@@ -402,11 +402,6 @@ impl ClusterConfig {
             ConfigError(format!("unknown replica {id}; the configuration has {}", known.join(", ")))
         })
     }
-
-    /// The number of replicas in a majority.
-    pub fn quorum(&self) -> usize {
-        self.replicas.len() / 2 + 1
-    }
 }
 
 /// Parses TOML. An error is one line, such as

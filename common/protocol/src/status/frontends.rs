@@ -120,7 +120,7 @@ mod tests {
     use super::{LinkState::*, *};
     use crate::{
         api::{Role, ServiceAddress},
-        status::health::{ReplicaReport, assess},
+        status::health::{Audience, ReplicaReport, assess},
     };
 
     /// Replica 3 leads, and all hosts are 100 ms apart. Each replica sees the frontend `a:1` in the given state.
@@ -137,7 +137,7 @@ mod tests {
                 ..Health::new(id, if id == 3 { Role::Leader } else { Role::Follower })
             };
             change(&mut health);
-            ReplicaReport { id, health: Ok(health), leads_for: None }
+            ReplicaReport { id, health: Ok(health) }
         });
         Overview::new(reports.collect())
     }
@@ -161,7 +161,7 @@ mod tests {
     fn a_part_that_is_much_farther_than_the_others_is_named_but_healthy() {
         let remarks = |change: fn(&mut Health)| {
             let reports = reports([Some(Up); 3], change);
-            let summary = assess(&reports, None, &find(&reports, None)).summary;
+            let summary = assess(&reports, None, &find(&reports, None), Audience::Operator).summary;
             summary.replace("Healthy: replica 3 leads term 0; can lose 1 more replica", "")
         };
         assert_eq!(remarks(|_| {}), "");

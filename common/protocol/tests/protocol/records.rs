@@ -122,7 +122,7 @@ fn the_default_configuration_has_the_documented_addresses() {
         .collect();
     assert_eq!(ports, [(1, 16006, 16016, 16026), (2, 16007, 16017, 16027), (3, 16008, 16018, 16028)]);
     assert_eq!((config.frontend.cache_size, config.frontend.health_check_interval_ms), (20_000, 500));
-    assert_eq!(config.quorum(), 2);
+    assert_eq!(config.replicas.len(), 3);
 }
 
 #[test]

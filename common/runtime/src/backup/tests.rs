@@ -19,9 +19,7 @@ struct Written(std::rc::Rc<std::cell::RefCell<Contents>>);
 
 struct WrittenFile(std::rc::Rc<std::cell::RefCell<Contents>>, String);
 
-impl Sink for Written {
-    type File = WrittenFile;
-
+impl Written {
     fn create(&mut self, file: &SnapshotFile) -> io::Result<WrittenFile> {
         self.0.borrow_mut().insert(file.name.clone(), Vec::new());
         Ok(WrittenFile(std::rc::Rc::clone(&self.0), file.name.clone()))
@@ -95,7 +93,7 @@ fn every_flipped_byte_is_detected_and_one_in_a_file_is_located() {
         for flip in [0x01, 0x20, 0x80] {
             let mut flipped = archive.clone();
             flipped[position] ^= flip;
-            let error = read_archive(&flipped[..], &mut NullSink).err().map(|error| error.to_string());
+            let error = read_archive(&flipped[..], |_| Ok(io::sink())).err().map(|error| error.to_string());
             let error = error.unwrap_or_else(|| panic!("byte {position} ^ {flip:02x} is not detected"));
             let reason = match position {
                 0..13 => "not a bazaar backup",
@@ -138,7 +136,7 @@ fn no_escape_sequence_in_a_manifest_passes_or_reaches_the_error() {
 fn every_truncation_is_reported_as_one() {
     let archive = small();
     for length in 0..archive.len() {
-        let error = read_archive(&archive[..length], &mut NullSink).unwrap_err();
+        let error = read_archive(&archive[..length], |_| Ok(io::sink())).unwrap_err();
         assert!(matches!(error, ArchiveError::Truncated(_)), "{length} of {}: {error}", archive.len());
     }
 }
@@ -147,16 +145,16 @@ fn every_truncation_is_reported_as_one() {
 fn bytes_after_the_end_are_rejected() {
     let mut archive = small();
     archive.push(0);
-    let error = read_archive(&archive[..], &mut NullSink).unwrap_err().to_string();
+    let error = read_archive(&archive[..], |_| Ok(io::sink())).unwrap_err().to_string();
     assert!(error.contains("trailing bytes after the final checksum"), "{error}");
 }
 
 #[test]
 fn other_files_and_unknown_formats_are_reported() {
-    let error = read_archive(&b"letters"[..], &mut NullSink).unwrap_err();
+    let error = read_archive(&b"letters"[..], |_| Ok(io::sink())).unwrap_err();
     assert!(matches!(error, ArchiveError::Foreign), "{error}");
     let newer = manifest_entries(br#"{"format": 3}"#).unwrap();
-    let error = read_archive(&newer[..], &mut NullSink).unwrap_err().to_string();
+    let error = read_archive(&newer[..], |_| Ok(io::sink())).unwrap_err().to_string();
     assert!(error.contains("format 3 is not supported"), "{error}");
 }
 
@@ -176,7 +174,7 @@ fn file_names_with_paths_are_neither_written_nor_read() {
     let error = Archive::new(&manifest_of(&contents), &contents).unwrap_err();
     assert!(error.to_string().ends_with(reason), "{error}");
     let archive = start_with(&manifest_of(&contents));
-    let error = read_archive(&archive[..], &mut NullSink).unwrap_err();
+    let error = read_archive(&archive[..], |_| Ok(io::sink())).unwrap_err();
     assert!(matches!(&error, ArchiveError::Corrupt(why) if why.ends_with(reason)), "{error}");
 }
 
@@ -196,7 +194,7 @@ fn files_that_need_several_reads_are_restored_completely() {
     let file = |bytes: usize| (bytes.to_string(), (0..251).cycle().take(bytes).collect());
     let contents = Contents::from([READ_BYTES, READ_BYTES + 1, 2 * READ_BYTES + 1].map(file));
     let written = std::rc::Rc::default();
-    read_archive(&archive_of(&contents)[..], &mut Written(std::rc::Rc::clone(&written))).unwrap();
+    read_archive(&archive_of(&contents)[..], |file| Written(std::rc::Rc::clone(&written)).create(file)).unwrap();
     assert!(*written.borrow() == contents, "the restored files differ");
 }
 
@@ -214,7 +212,7 @@ proptest! {
         InPieces(source, pieces).read_to_end(&mut in_pieces).unwrap();
         prop_assert_eq!(&in_pieces, &archive);
         let written = std::rc::Rc::default();
-        let found = read_archive(InPieces(&archive[..], pieces), &mut Written(std::rc::Rc::clone(&written))).unwrap();
+        let found = read_archive(InPieces(&archive[..], pieces), |file| Written(std::rc::Rc::clone(&written)).create(file)).unwrap();
         prop_assert_eq!(&*written.borrow(), &contents);
         prop_assert_eq!(found.manifest, manifest_of(&contents));
         prop_assert_eq!(found.bytes, archive.len() as u64);

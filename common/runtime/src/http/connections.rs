@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -65,7 +65,7 @@ impl Slots {
         let closing = async {
             let mut excess = self.pool.excess(&client);
             loop {
-                let oldest = self.open().by_client.get_mut(&client).and_then(BTreeMap::pop_first);
+                let oldest = self.open.lock().by_client.get_mut(&client).and_then(BTreeMap::pop_first);
                 if let Some((_, closing)) = oldest {
                     REFUSED_CONNECTIONS.counter().increment(1);
                     closing.cancel();
@@ -86,24 +86,19 @@ impl Slots {
 
     /// Records a new connection, so that it can later be asked to close.
     fn register(&self, share: Share) -> Slot {
-        let mut open = self.open();
+        let mut open = self.open.lock();
         let closing = self.shutdown.child_token();
         open.count += 1;
         let number = open.count;
         open.by_client.entry(share.client().clone()).or_default().insert(number, closing.clone());
         Slot { closing, slots: self.clone(), number, share }
     }
-
-    /// Locks the list of open connections.
-    fn open(&self) -> MutexGuard<'_, Open> {
-        self.open.lock()
-    }
 }
 
 impl Drop for Slot {
     /// Unregisters the connection, and forgets its client if this was the client's last one.
     fn drop(&mut self) {
-        let mut open = self.slots.open();
+        let mut open = self.slots.open.lock();
         if let Some(own) = open.by_client.get_mut(self.share.client()) {
             own.remove(&self.number);
             if own.is_empty() {

@@ -62,7 +62,8 @@ pub async fn change(
 
 /// Generates a unique idempotency key for a change that arrived without one.
 pub fn new_key() -> IdempotencyKey {
-    IdempotencyKey::new(&Uuid::now_v7().to_string()).expect("a UUID is a short ASCII text")
+    let mut buffer = Uuid::encode_buffer();
+    IdempotencyKey::new(Uuid::now_v7().hyphenated().encode_lower(&mut buffer)).expect("a UUID is a short ASCII text")
 }
 
 /// Returns the key from the header or the body, or a new one. If both have a key, they must be equal.

@@ -58,22 +58,14 @@ impl SecurityArgs {
     /// Merges the TLS arguments with the configuration file; the arguments take precedence. Fails if only some of `ca`,
     /// `certificate` and `key` are set.
     fn override_tls(&self, in_file: Option<TlsConfig>) -> Result<Option<TlsConfig>> {
-        let (ca, certificate, key, public) = match in_file {
-            Some(tls) => {
-                let public = tls.public_certificate.zip(tls.public_key);
-                (Some(tls.ca), Some(tls.certificate), Some(tls.key), public)
-            }
-            None => (None, None, None, None),
-        };
-        let override_file = |given: &Option<String>, in_file| given.clone().or(in_file);
-        let public = self.tls_public_certificate.clone().zip(self.tls_public_key.clone()).or(public);
-        let files = (
-            override_file(&self.tls_ca, ca),
-            override_file(&self.tls_certificate, certificate),
-            override_file(&self.tls_key, key),
-        );
+        let file = in_file.as_ref();
+        let ca = self.tls_ca.as_ref().or(file.map(|tls| &tls.ca)).cloned();
+        let certificate = self.tls_certificate.as_ref().or(file.map(|tls| &tls.certificate)).cloned();
+        let key = self.tls_key.as_ref().or(file.map(|tls| &tls.key)).cloned();
+        let public_in_file = in_file.and_then(|tls| tls.public_certificate.zip(tls.public_key));
+        let public = self.tls_public_certificate.clone().zip(self.tls_public_key.clone()).or(public_in_file);
         let (public_certificate, public_key) = public.unzip();
-        match files {
+        match (ca, certificate, key) {
             (Some(ca), Some(certificate), Some(key)) => {
                 Ok(Some(TlsConfig { ca, certificate, key, public_certificate, public_key }))
             }

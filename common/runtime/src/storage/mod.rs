@@ -3,6 +3,7 @@
 //! - [`data_dir`] makes sure that a process uses the right directory, and has exclusive access. A marker file names the
 //!   kind of process and the format of the data, and a lock keeps a second process out.
 //! - [`disk`] keeps a reserve of space, so that a full disk stops new trades instead of crashing a replica.
+//! - [`files`] renames durably, and deletes temporary directories.
 //! - [`snapshot_dir`] lists the files of a snapshot with their checksums, so that a copy can be verified.
 //!
 //! A process never writes its data into a directory that it does not recognize. If an operator starts a replica on the
@@ -13,4 +14,5 @@
 
 pub mod data_dir;
 pub mod disk;
+pub mod files;
 pub mod snapshot_dir;

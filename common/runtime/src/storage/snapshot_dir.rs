@@ -67,6 +67,11 @@ impl SnapshotDir {
         }
     }
 
+    /// Creates one file of a manifest that has passed [`check_manifest`]. Fails if it exists.
+    pub fn create(&self, file: &SnapshotFile) -> io::Result<File> {
+        File::create_new(self.path.join(&file.name))
+    }
+
     /// Makes the files and the directory durable. Blocks.
     pub fn sync(&self) -> io::Result<()> {
         for entry in fs::read_dir(&self.path)? {

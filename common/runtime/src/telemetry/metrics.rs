@@ -47,7 +47,13 @@ pub struct Metric {
 }
 
 impl Metric {
-    const fn new(kind: MetricKind, name: &'static str, labels: &'static [&'static str], help: &'static str) -> Self {
+    /// Declares a metric. Only [`crate::metric_table`] should call this.
+    pub const fn new(
+        kind: MetricKind,
+        name: &'static str,
+        labels: &'static [&'static str],
+        help: &'static str,
+    ) -> Self {
         Self {
             name,
             kind,
@@ -57,21 +63,6 @@ impl Metric {
             counter: OnceLock::new(),
             histogram: OnceLock::new(),
         }
-    }
-
-    /// Declares a counter. Only [`crate::metric_table`] should call this.
-    pub const fn counter_named(name: &'static str, labels: &'static [&'static str], help: &'static str) -> Self {
-        Self::new(MetricKind::Counter, name, labels, help)
-    }
-
-    /// Declares a gauge. Only [`crate::metric_table`] should call this.
-    pub const fn gauge_named(name: &'static str, labels: &'static [&'static str], help: &'static str) -> Self {
-        Self::new(MetricKind::Gauge, name, labels, help)
-    }
-
-    /// Declares a histogram. Only [`crate::metric_table`] should call this.
-    pub const fn histogram_named(name: &'static str, labels: &'static [&'static str], help: &'static str) -> Self {
-        Self::new(MetricKind::Histogram, name, labels, help)
     }
 
     /// The unit, derived from the name's suffix.
@@ -92,8 +83,9 @@ impl Metric {
 
     /// The counter for these label values.
     pub fn counter_of(&self, values: &[&str]) -> Counter {
-        self.require(MetricKind::Counter, values);
-        self.with_key(values, |key| with_recorder(|recorder| recorder.register_counter(key, &METADATA)))
+        self.with_key(MetricKind::Counter, values, |key| {
+            with_recorder(|recorder| recorder.register_counter(key, &METADATA))
+        })
     }
 
     /// The gauge of a metric that has no labels.
@@ -103,8 +95,9 @@ impl Metric {
 
     /// The gauge for these label values.
     pub fn gauge_of(&self, values: &[&str]) -> Gauge {
-        self.require(MetricKind::Gauge, values);
-        self.with_key(values, |key| with_recorder(|recorder| recorder.register_gauge(key, &METADATA)))
+        self.with_key(MetricKind::Gauge, values, |key| {
+            with_recorder(|recorder| recorder.register_gauge(key, &METADATA))
+        })
     }
 
     /// The histogram of a metric that has no labels.
@@ -118,17 +111,15 @@ impl Metric {
 
     /// The histogram for these label values.
     pub fn histogram_of(&self, values: &[&str]) -> Histogram {
-        self.require(MetricKind::Histogram, values);
-        self.with_key(values, |key| with_recorder(|recorder| recorder.register_histogram(key, &METADATA)))
+        self.with_key(MetricKind::Histogram, values, |key| {
+            with_recorder(|recorder| recorder.register_histogram(key, &METADATA))
+        })
     }
 
-    /// Panics unless the metric was declared with this type, and with one label for each of the `values`.
-    fn require(&self, kind: MetricKind, values: &[&str]) {
+    /// Calls `register` with the key that consists of the metric's name and these label values. Panics unless the
+    /// metric was declared with this type, and with one label for each value.
+    fn with_key<T>(&self, kind: MetricKind, values: &[&str], register: impl FnOnce(&Key) -> T) -> T {
         assert_eq!((self.kind, self.labels.len()), (kind, values.len()), "{} must be used as declared", self.name);
-    }
-
-    /// Calls `register` with the key that consists of the metric's name and these label values.
-    fn with_key<T>(&self, values: &[&str], register: impl FnOnce(&Key) -> T) -> T {
         if values.is_empty() {
             return register(&self.key);
         }
@@ -193,8 +184,8 @@ pub(super) fn register(tables: &[&[&'static Metric]]) {
 /// bazaar_runtime::metric_table! {
 ///     /// The metrics of the shop.
 ///     METRICS {
-///         SALES: counter_named "shop_sales_total" ["kind"] "Items sold, by kind.";
-///         QUEUE: gauge_named "shop_queue" "People in the queue.";
+///         SALES: Counter "shop_sales_total" ["kind"] "Items sold, by kind.";
+///         QUEUE: Gauge "shop_queue" "People in the queue.";
 ///     }
 /// }
 /// assert_eq!(METRICS.len(), 2);
@@ -208,7 +199,9 @@ macro_rules! metric_table {
     }) => {
         $(
             #[doc = $help]
-            pub static $row: $crate::telemetry::metrics::Metric = $crate::telemetry::metrics::Metric::$kind($name, &[$($($label),+)?], $help);
+            pub static $row: $crate::telemetry::metrics::Metric = $crate::telemetry::metrics::Metric::new(
+                $crate::telemetry::metrics::MetricKind::$kind, $name, &[$($($label),+)?], $help,
+            );
         )*
         $(#[$about])*
         pub static $table: &[&$crate::telemetry::metrics::Metric] = &[$(&$row),*];
@@ -218,20 +211,20 @@ macro_rules! metric_table {
 metric_table! {
     /// The metrics of all processes.
     SERVICE {
-        BUILD_INFO: gauge_named "bazaar_build_info" ["version"] "Always 1. The label contains the version.";
-        CONNECTIONS: gauge_named "bazaar_http_connections" "Open HTTP connections on all listeners.";
-        REFUSED_CONNECTIONS: counter_named "bazaar_http_refused_connections_total"
+        BUILD_INFO: Gauge "bazaar_build_info" ["version"] "Always 1. The label contains the version.";
+        CONNECTIONS: Gauge "bazaar_http_connections" "Open HTTP connections on all listeners.";
+        REFUSED_CONNECTIONS: Counter "bazaar_http_refused_connections_total"
             "Connections rejected or closed because their address has used its share of a listener.";
-        AUTH_REFUSALS: counter_named "bazaar_auth_refusals_total" ["kind"]
+        AUTH_REFUSALS: Counter "bazaar_auth_refusals_total" ["kind"]
             "Requests rejected by the token check (unauthenticated, forbidden).";
-        CERTIFICATE_NOT_AFTER: gauge_named "bazaar_tls_certificate_not_after_seconds" ["file"]
+        CERTIFICATE_NOT_AFTER: Gauge "bazaar_tls_certificate_not_after_seconds" ["file"]
             "When the certificate expires, in seconds since 1970.";
-        WARNINGS: gauge_named "bazaar_warnings" ["topic"] "Conditions that need attention soon: disk, certificate, token, file, clock, stocks, holds, cluster, disagreement, backup. `bazaar status` has the text.";
-        SUPPRESSED_LOG_LINES: counter_named "bazaar_suppressed_log_lines_total"
+        WARNINGS: Gauge "bazaar_warnings" ["topic"] "Conditions that need attention soon: disk, certificate, token, file, clock, stocks, holds, cluster, disagreement, backup. `bazaar status` has the text.";
+        SUPPRESSED_LOG_LINES: Counter "bazaar_suppressed_log_lines_total"
             "Log lines about slow and failed requests that were suppressed by the rate limit.";
-        DROPPED_LOG_LINES: counter_named "bazaar_dropped_log_lines_total"
+        DROPPED_LOG_LINES: Counter "bazaar_dropped_log_lines_total"
             "Log lines lost because writing to stderr failed or was too slow.";
-        TRACE_EXPORT_FAILURES: counter_named "bazaar_trace_export_failures_total"
+        TRACE_EXPORT_FAILURES: Counter "bazaar_trace_export_failures_total"
             "Failed attempts to send a batch of spans to the OpenTelemetry collector.";
     }
 }
@@ -239,20 +232,20 @@ metric_table! {
 metric_table! {
     /// The metrics that [`crate::telemetry::process`] reads from the system.
     PROCESS {
-        CPU_SECONDS: counter_named "process_cpu_seconds_total" "CPU time used in user and system mode.";
-        RESIDENT_MEMORY: gauge_named "process_resident_memory_bytes" "Resident memory.";
-        OPEN_FDS: gauge_named "process_open_fds" "Open files and sockets.";
-        MAX_FDS: gauge_named "process_max_fds" "Limit of open files and sockets.";
-        THREADS: gauge_named "process_threads" "Number of threads.";
-        START_TIME: gauge_named "process_start_time_seconds" "Start time of the process, in seconds since 1970.";
+        CPU_SECONDS: Counter "process_cpu_seconds_total" "CPU time used in user and system mode.";
+        RESIDENT_MEMORY: Gauge "process_resident_memory_bytes" "Resident memory.";
+        OPEN_FDS: Gauge "process_open_fds" "Open files and sockets.";
+        MAX_FDS: Gauge "process_max_fds" "Limit of open files and sockets.";
+        THREADS: Gauge "process_threads" "Number of threads.";
+        START_TIME: Gauge "process_start_time_seconds" "Start time of the process, in seconds since 1970.";
     }
 }
 
 metric_table! {
     /// The metrics of processes with a data directory.
     DATA {
-        DATA_FREE: gauge_named "bazaar_data_free_bytes" "Free space on the disk with the data directory.";
-        DATA_SIZE: gauge_named "bazaar_data_size_bytes" "Size of the disk with the data directory.";
+        DATA_FREE: Gauge "bazaar_data_free_bytes" "Free space on the disk with the data directory.";
+        DATA_SIZE: Gauge "bazaar_data_size_bytes" "Size of the disk with the data directory.";
     }
 }
 

@@ -1,11 +1,8 @@
 //! The id and the trace of the request that a task serves. Both propagate to other processes.
 
-use std::{convert::Infallible, future::Future};
+use std::future::Future;
 
-use axum::{
-    extract::FromRequestParts,
-    http::{HeaderValue, request::Parts},
-};
+use axum::http::HeaderValue;
 use tracing::Span;
 
 use crate::telemetry::traces::{self, SpanContext};
@@ -58,14 +55,6 @@ impl RequestId {
 
     pub fn as_str(&self) -> &str {
         str::from_utf8(self.0.as_bytes()).unwrap_or("?")
-    }
-}
-
-impl<S: Sync> FromRequestParts<S> for RequestId {
-    type Rejection = Infallible;
-
-    async fn from_request_parts(_parts: &mut Parts, _state: &S) -> Result<Self, Infallible> {
-        Ok(Self::current_or_fresh())
     }
 }
 

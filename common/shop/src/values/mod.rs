@@ -209,11 +209,6 @@ impl Reference {
         Ok(Self(text.into()))
     }
 
-    /// Parses stored text with the same validation as client input.
-    fn read_record(text: &str) -> Result<Self, InvalidValue> {
-        Self::new(text)
-    }
-
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -229,9 +224,12 @@ fn is_printable(c: char) -> bool {
 }
 
 /// Implements `Display`, `Debug`, `FromStr` and serde for a validated string type. JSON is parsed with the type's
-/// `new`, and binary records with its `read_record`.
+/// `new`, and so are binary records, unless a second argument names another function for them.
 macro_rules! impl_text {
     ($type:ty) => {
+        impl_text!($type, new);
+    };
+    ($type:ty, $read_record:ident) => {
         impl fmt::Display for $type {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 f.write_str(self.as_str())
@@ -264,7 +262,7 @@ macro_rules! impl_text {
                         f.write_str("a string")
                     }
                     fn visit_str<E: de::Error>(self, text: &str) -> Result<$type, E> {
-                        let parsed = if self.is_record { <$type>::read_record(text) } else { <$type>::new(text) };
+                        let parsed = if self.is_record { <$type>::$read_record(text) } else { <$type>::new(text) };
                         parsed.map_err(|error| E::custom(format_args!("{error}, got {text:?}")))
                     }
                 }
@@ -276,7 +274,7 @@ macro_rules! impl_text {
 }
 impl_text!(StockName);
 impl_text!(AccountId);
-impl_text!(IdempotencyKey);
+impl_text!(IdempotencyKey, read_record);
 impl_text!(Reference);
 impl_text!(KeyScope);
 
@@ -367,11 +365,6 @@ impl KeyScope {
             return Err(InvalidValue("token name must be 1 to 32 letters, digits, '.', '_' or '-'".into()));
         }
         Ok(Self(text.into()))
-    }
-
-    /// Parses stored text with the same validation as client input.
-    fn read_record(text: &str) -> Result<Self, InvalidValue> {
-        Self::new(text)
     }
 
     pub fn as_str(&self) -> &str {

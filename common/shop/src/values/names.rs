@@ -34,11 +34,6 @@ impl StockName {
         Ok(Self { len: u8::try_from(text.len()).expect("checked: at most 64"), bytes })
     }
 
-    /// Parses stored text with the same validation as client input.
-    pub(super) fn read_record(text: &str) -> Result<Self, InvalidValue> {
-        Self::new(text)
-    }
-
     pub fn as_str(&self) -> &str {
         std::str::from_utf8(self.as_bytes()).expect("checked: ASCII")
     }
@@ -101,11 +96,6 @@ impl AccountId {
             return Err(InvalidValue("account must not contain '../'".into()));
         }
         Ok(Self(text.into()))
-    }
-
-    /// Parses stored text with the same validation as client input.
-    pub(super) fn read_record(text: &str) -> Result<Self, InvalidValue> {
-        Self::new(text)
     }
 
     pub fn as_str(&self) -> &str {

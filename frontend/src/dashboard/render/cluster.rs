@@ -16,8 +16,7 @@ use crate::dashboard::{
     model::{ReplicaState, View},
 };
 
-/// Renders the banner with the cluster's state. Screen readers get its sentence without the time since the election,
-/// which would change at every update.
+/// Renders the banner with the cluster's state.
 pub(super) fn state(view: &View) -> Markup {
     let class = match view.condition.state {
         ClusterState::Healthy => "healthy",
@@ -30,7 +29,7 @@ pub(super) fn state(view: &View) -> Markup {
     html! {
         div #banner class={ "banner " (class) } data-can-spare-leader[view.condition.can_spare_leader] {
             p.sentence aria-hidden="true" { strong { (verdict) } " " span { (reasons) } }
-            p.visually-hidden role="status" { (view.steady.summary) }
+            p.visually-hidden role="status" { (summary) }
             p.now { (&clock(view.at_unix_ms)[..8]) " UTC" }
         }
         div #warnings role="status" { @for warning in &view.warnings { p { (warning) } } }

@@ -10,7 +10,7 @@ use bazaar_protocol::{
     status::{
         events::{CaughtUp, CheckResult, HealthCheck},
         failover::{Action, CatchUp, Failover, History, Step, UnixMs},
-        health::{Blocker, public_name},
+        health::{Audience, Blocker},
     },
 };
 use maud::{Markup, html};
@@ -72,7 +72,7 @@ pub(super) fn list(view: &View) -> Markup {
             p.headline { "No failover yet" }
             p { "When the leader fails, the other replicas elect a new one. You can then replay that election here, step by step." }
         }
-        @if let Some(step) = view.condition.next_steps.first() { p #next-step { "Next step: " (step.sentence(public_name)) "." } }
+        @if let Some(step) = view.condition.next_steps.first() { p #next-step { "Next step: " (step.sentence(|it| Audience::Public.name(it))) "." } }
         @if let Some(caveat) = caveat { (caveat) }
         @for timeline in timelines { details.failover data-key=(key(timeline)) { summary { (title(timeline)) } (body(timeline)) } }
     }

@@ -195,7 +195,7 @@ mod tests {
         for (name, _) in parts(&fixtures::view(), &|_| &[]) {
             assert!(page.contains(&format!("<div id=\"part-{name}\"><")), "{name}");
         }
-        assert!(page.contains("replica 3 leads term 7 for 3 m 12 s; can lose 1 more replica"));
+        assert!(page.contains("replica 3 leads term 7; can lose 1 more replica"));
         assert!(!page.contains("style=") && !page.contains("<style") && !page.contains("onclick"));
         assert_eq!(page.matches("<script").count(), 1);
     }

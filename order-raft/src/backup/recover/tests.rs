@@ -107,8 +107,9 @@ impl Disks {
 
     /// The state in the backup that the last recovery has written.
     fn recovered_state(&self) -> StateDb {
-        let mut unpacked = SnapshotDir { path: TempDir::new_in(self.0.path()).unwrap().keep() };
-        let manifest = read_archive(File::open(self.path("new")).unwrap(), &mut unpacked).unwrap().manifest;
+        let unpacked = SnapshotDir { path: TempDir::new_in(self.0.path()).unwrap().keep() };
+        let manifest =
+            read_archive(File::open(self.path("new")).unwrap(), |file| unpacked.create(file)).unwrap().manifest;
         check_content(&unpacked, &manifest).unwrap();
         StateDb::open_read_only(&unpacked.path).unwrap()
     }

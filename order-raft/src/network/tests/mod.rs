@@ -471,7 +471,7 @@ async fn incomplete_snapshots_are_deleted_at_the_start() {
     let directory = tempfile::TempDir::new().unwrap();
     std::fs::create_dir(directory.path().join("incoming-7")).unwrap();
     std::fs::write(directory.path().join("incoming-7/file"), b"ab").unwrap();
-    super::snapshot_receive::IncomingRoot::new(directory.path().to_owned()).clear().unwrap();
+    super::snapshot_receive::clear(directory.path()).unwrap();
     assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 0);
 }
 

@@ -1,7 +1,7 @@
 //! What a follower must have recorded before it passes a message to Raft.
 
 use super::*;
-use crate::network::snapshot_receive::{IncomingRoot, IncomingSnapshot};
+use crate::network::snapshot_receive::IncomingSnapshot;
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
@@ -37,8 +37,9 @@ fn a_received_snapshot_is_synced_before_it_counts_as_complete() {
     let directory = tempfile::TempDir::new().unwrap();
     let files = vec![SnapshotFile { name: "file".into(), bytes: 0, crc32: 0 }];
     let offer = SnapshotOffer { vote: Vote::new_committed(3, FIRST), meta: meta(), files };
-    let incoming = IncomingSnapshot::begin(&IncomingRoot::new(directory.path().into()), offer).unwrap();
+    let incoming = IncomingSnapshot::begin(directory.path(), offer).unwrap();
+    let own = directory.path().read_dir().unwrap().next().unwrap().unwrap().path();
     // The sync cannot open this link. The verification would reject it too, but as invalid data.
-    std::os::unix::fs::symlink("nowhere", directory.path().join("incoming-1/link")).unwrap();
+    std::os::unix::fs::symlink("nowhere", own.join("link")).unwrap();
     assert_eq!(incoming.finish().unwrap_err().kind(), std::io::ErrorKind::NotFound);
 }

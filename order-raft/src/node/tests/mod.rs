@@ -250,7 +250,7 @@ impl Cluster {
 
     async fn write_command(&self, command: &Command) -> Submitted {
         let written = in_time(self.node.view.raft.client_write(LogCommand::encode(command))).await.unwrap();
-        Submitted { log_index: written.log_id.index, decisions: written.data.decisions }
+        Submitted { log_index: written.log_id.index, decisions: written.data }
     }
 
     /// Writes `count` entries concurrently. The Nth entry, counting from 1, has a buy with key N.

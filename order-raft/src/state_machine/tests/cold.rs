@@ -47,7 +47,7 @@ async fn no_operation_reads_a_block_on_the_runtime_thread() {
         let entry = entry(index, &command);
         let (expected, needed) = cold(&control, async |state| state.apply(&[&entry]).unwrap().remove(0)).await;
         let (applied, blocks) = cold(&directory, async |state| state.apply_next(&entry).await.unwrap()).await;
-        assert!(applied.decisions == expected.decisions, "{what}");
+        assert!(applied == expected, "{what}");
         assert_eq!(blocks, 0, "{what}");
         on_disk += usize::from(needed > 0);
     }
@@ -84,7 +84,7 @@ fn records_that_move_to_the_database_between_loading_and_applying_are_not_missed
     let prefetch = Prefetch::of(&entry, state.current_db()).unwrap();
     let loaded = (0..prefetch.jobs()).map(|job| prefetch.load(&state, job).unwrap()).collect();
     state.flush_db().unwrap();
-    let decisions = state.execute(&entry, &prefetch, loaded).unwrap().decisions;
+    let decisions = state.execute(&entry, &prefetch, loaded).unwrap();
     assert!(matches!(decisions[..], [Decision::Replayed(_), Decision::Ordered { number: 2, .. }]), "{decisions:?}");
     let (positions, _) = query(&state, PositionsOf { account: "ann".parse().unwrap(), after: None, limit: 9 });
     assert_eq!(positions.items[0].1.quantity, 6);

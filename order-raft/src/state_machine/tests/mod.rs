@@ -121,7 +121,7 @@ pub(crate) fn query<Q: TypedQuery>(state: &ReplicatedState, query: Q) -> (Q::Out
 }
 
 pub(crate) fn apply(state: &ReplicatedState, index: u64, command: &Command) -> Vec<Decision> {
-    state.apply(&[&entry(index, command)]).unwrap().remove(0).decisions
+    state.apply(&[&entry(index, command)]).unwrap().remove(0)
 }
 
 /// Lists `count` stocks in the first log entries and returns their sorted names.

@@ -10,7 +10,7 @@ use arbitrary::{Result, Unstructured};
 use bazaar_order_raft::{
     network::{
         messages::{SnapshotOffer, ToPeer},
-        snapshot_receive::{IncomingRoot, IncomingSnapshot},
+        snapshot_receive::IncomingSnapshot,
     },
     snapshot_dir::{SnapshotDir, SnapshotFile, check_manifest},
 };
@@ -69,7 +69,7 @@ fn calls(mut bytes: &[u8]) -> Vec<ToPeer> {
 
 /// Receives a snapshot as the server does, and checks the files that it would install.
 fn receive(calls: Vec<ToPeer>) -> io::Result<()> {
-    let root = IncomingRoot::new(directory());
+    let root = directory();
     let mut incoming = None;
     for call in calls {
         match (call, incoming.take()) {

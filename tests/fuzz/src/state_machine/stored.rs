@@ -93,7 +93,7 @@ impl Replica for Stored {
     fn apply(&mut self, entries: &[&Entry]) -> Vec<Vec<Decision>> {
         let applied = self.state().apply(entries).expect("the database works");
         self.state().extend_index().expect("the database works");
-        applied.into_iter().map(|applied| applied.decisions).collect()
+        applied
     }
 
     fn snapshot(&self) -> TempDir {

@@ -15,7 +15,7 @@ use crate::{
     },
     context::Context,
     local_cluster::{Listener, Name, Server, processes},
-    output::{Report, table, table_text},
+    output::{Report, table},
 };
 
 #[derive(Debug, Args)]
@@ -53,7 +53,7 @@ impl Report for ConfigReport {
         for Listener { process, name, address } in &self.listeners {
             listeners.add_row([&process.to_string(), name, &address.to_string()]);
         }
-        let mut text = if self.listeners.is_empty() { String::new() } else { table_text(&listeners) + "\n\n" };
+        let mut text = if self.listeners.is_empty() { String::new() } else { listeners.trim_fmt() + "\n\n" };
         if !self.skipped.is_empty() {
             let names: Vec<String> = self.skipped.iter().map(ToString::to_string).collect();
             text += &format!("not checked, because their certificates are not here: {}\n", names.join(", "));

@@ -25,7 +25,7 @@ use crate::{
     output::{
         Printer, Report,
         exit::{CliError, Exit, Failure},
-        hint, or_dash, table, table_text, terminal, verdict_cell,
+        hint, or_dash, table, terminal, verdict_cell,
     },
 };
 use stock_bazaar::retry::retrying;
@@ -126,7 +126,7 @@ impl Report for Members {
             ]);
         }
         let problems = self.members.iter().filter_map(|member| member.problem.as_ref());
-        problems.fold(table_text(&members), |text, problem| format!("{text}\n{problem}"))
+        problems.fold(members.trim_fmt(), |text, problem| format!("{text}\n{problem}"))
     }
 }
 

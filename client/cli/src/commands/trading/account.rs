@@ -7,7 +7,7 @@ use bazaar_shop::AccountId;
 use crate::{
     api::frontend::explained,
     context::Context,
-    output::{Report, table, table_text},
+    output::{Report, table},
 };
 
 pub const EXAMPLES: &str = "\
@@ -23,7 +23,7 @@ impl Report for AccountView {
         for PositionView { name, quantity, held } in &self.positions {
             rows.add_row([name.to_string(), quantity.to_string(), held.to_string()]);
         }
-        if rows.is_empty() { format!("account {} has no positions", self.id) } else { table_text(&rows) }
+        if rows.is_empty() { format!("account {} has no positions", self.id) } else { rows.trim_fmt() }
     }
 }
 

@@ -32,7 +32,7 @@ use crate::{
     output::{
         Report, counted,
         exit::{CliError, Exit, Failure},
-        or_dash, table, table_text,
+        or_dash, table,
         terminal::{Format, print_note},
     },
 };
@@ -371,7 +371,7 @@ impl Report for BasketView {
             BasketState::Held => &format!("held until {}, version {}", or_dash(self.expires), self.version),
             ended => ended.as_str(),
         };
-        let mut text = format!("{}\nbasket {}: {state}, total {}", table_text(&rows), self.id, self.total);
+        let mut text = format!("{}\nbasket {}: {state}, total {}", rows.trim_fmt(), self.id, self.total);
         text.extend(self.account.iter().map(|account| format!(", account {account}")));
         text.extend(self.reference.iter().map(|reference| format!(", reference {reference}")));
         text
@@ -454,7 +454,7 @@ impl Report for HoldsReport {
             let reference = or_dash(reference.as_ref());
             rows.add_row([id.to_string(), or_dash(*expires), account, total.to_string(), content, reference]);
         }
-        table_text(&rows) + &self.next_after.map_or_else(String::new, |id| format!("\ncontinue with --after {id}"))
+        rows.trim_fmt() + &self.next_after.map_or_else(String::new, |id| format!("\ncontinue with --after {id}"))
     }
 }
 

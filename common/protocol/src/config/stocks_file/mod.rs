@@ -202,12 +202,8 @@ impl Faults {
             return Ok(());
         }
         self.0.sort();
-        let shown = self.0.iter().take(FAULTS_SHOWN_MAX).map(|(line, reason)| format!("line {line}: {reason}"));
-        let mut shown: Vec<String> = shown.collect();
-        if self.0.len() > FAULTS_SHOWN_MAX {
-            shown.push(format!("and {} more", self.0.len() - FAULTS_SHOWN_MAX));
-        }
-        Err(ConfigError(shown.join("; ")))
+        let faults = self.0.iter().map(|(line, reason)| format!("line {line}: {reason}"));
+        Err(ConfigError(crate::text::abridged(faults, FAULTS_SHOWN_MAX, "; ")))
     }
 }
 

@@ -1,6 +1,6 @@
 //! The result of a diagnosis, as data.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
@@ -43,7 +43,7 @@ pub(super) enum Verdict<'a> {
     /// The leader is ready, but no frontend accepts trades.
     NoFrontend { leader: &'a Health },
     /// The cluster accepts trades, and would still do so after losing `spare` more replicas.
-    Trading { leader: &'a Health, leads_for: Option<Duration>, spare: usize, better_leader: Option<ReplicaId> },
+    Trading { leader: &'a Health, spare: usize, better_leader: Option<ReplicaId> },
 }
 
 /// One fact about a process or a link that the operator should know.

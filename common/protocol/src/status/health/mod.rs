@@ -42,24 +42,18 @@ mod overview;
 mod steps;
 mod wording;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
 pub(super) use self::diagnosis::unreliable;
+use self::findings::{Finding, Verdict};
 pub use self::{
     diagnosis::can_restart,
     findings::Process,
     overview::Overview,
     steps::NextStep,
-    wording::{counted, public_name},
-};
-use self::{
-    findings::{Finding, Verdict},
-    wording::Audience,
+    wording::{Audience, counted},
 };
 use crate::{
     ReplicaId,
@@ -84,8 +78,6 @@ pub enum ClusterState {
 pub struct ReplicaReport {
     pub id: ReplicaId,
     pub health: Result<Health, Absence>,
-    /// If the replica is the leader: the time since its election, if the caller knows it.
-    pub leads_for: Option<Duration>,
 }
 
 /// Why a process did not report its health. The string, if any, describes how the request failed.
@@ -208,22 +200,9 @@ pub struct ClusterHealth {
 
 /// Decides whether the cluster accepts trades, and identifies the first obstacle if it does not.
 ///
-/// `catalog` is the reason why the catalog is not ready, or `None` if it is ready.
-pub fn assess(overview: &Overview, catalog: Option<&CatalogProblem>, frontends: &[FrontendReport]) -> ClusterHealth {
-    describe(overview, catalog, frontends, Audience::Operator)
-}
-
-/// Like [`assess`], for a page that anybody may see. The texts contain no address, and quote no error, which might
-/// contain one. The problems of `frontends` must be fixed phrases, like those of [`super::frontends::find`].
-pub fn assess_for_public(
-    overview: &Overview,
-    catalog: Option<&CatalogProblem>,
-    frontends: &[FrontendReport],
-) -> ClusterHealth {
-    describe(overview, catalog, frontends, Audience::Public)
-}
-
-fn describe(
+/// `catalog` is the reason why the catalog is not ready, or `None` if it is ready. For [`Audience::Public`], the
+/// problems of `frontends` must be fixed phrases, like those of [`super::frontends::find`].
+pub fn assess(
     overview: &Overview,
     catalog: Option<&CatalogProblem>,
     frontends: &[FrontendReport],

@@ -2,10 +2,10 @@
 
 use crate::api::{ReplicaProblem, ServiceAddress, leases::HolderStatus};
 
-use super::{diagnosis::LAG_ENTRIES_MAX, wording::format_duration, *};
+use super::{diagnosis::LAG_ENTRIES_MAX, *};
 
 fn assess(reports: &[ReplicaReport], catalog: Option<&CatalogProblem>, frontends: &[FrontendReport]) -> ClusterHealth {
-    super::assess(&Overview::new(reports.to_vec()), catalog, frontends)
+    super::assess(&Overview::new(reports.to_vec()), catalog, frontends, Audience::Operator)
 }
 
 fn replica(id: ReplicaId, role: Role, leader: Option<ReplicaId>) -> ReplicaReport {
@@ -19,7 +19,7 @@ fn replica(id: ReplicaId, role: Role, leader: Option<ReplicaId>) -> ReplicaRepor
         orders: 9,
         ..Health::new(id, role)
     };
-    ReplicaReport { id, health: Ok(health), leads_for: None }
+    ReplicaReport { id, health: Ok(health) }
 }
 
 fn frontend(address: &str, problem: Option<&str>) -> FrontendReport {
@@ -31,7 +31,7 @@ fn ready() -> [FrontendReport; 1] {
 }
 
 fn down(id: ReplicaId, reason: &str) -> ReplicaReport {
-    ReplicaReport { id, health: Err(Absence::Down(reason.into())), leads_for: None }
+    ReplicaReport { id, health: Err(Absence::Down(reason.into())) }
 }
 
 fn follower(id: ReplicaId) -> ReplicaReport {
@@ -44,15 +44,6 @@ fn no_lease() -> CatalogProblem {
 
 fn leader() -> ReplicaReport {
     replica(3, Role::Leader, Some(3))
-}
-
-#[test]
-fn the_sentence_says_how_long_the_leader_has_led() {
-    let leader = ReplicaReport { leads_for: Some(Duration::from_secs(192)), ..leader() };
-    let found = assess(&[follower(1), follower(2), leader], None, &ready());
-    assert_eq!(found.summary, "Healthy: replica 3 leads term 7 for 3 m 12 s; can lose 1 more replica");
-    let texts = [0, 59, 3_661, 100_000].map(|seconds| format_duration(Duration::from_secs(seconds)));
-    assert_eq!(texts, ["0 s", "59 s", "1 h 1 m", "1 d 3 h"]);
 }
 
 #[test]
@@ -233,8 +224,8 @@ fn a_slow_disk_is_named_with_and_without_a_leader() {
 
 #[test]
 fn a_replica_can_restart_only_if_the_quorum_does_not_need_it() {
-    let hidden = |id| ReplicaReport { id, health: Err(Absence::Silent("timeout".into())), leads_for: None };
-    let leaderless = |id| ReplicaReport { id, health: Ok(Health::new(id, Role::Follower)), leads_for: None };
+    let hidden = |id| ReplicaReport { id, health: Err(Absence::Silent("timeout".into())) };
+    let leaderless = |id| ReplicaReport { id, health: Ok(Health::new(id, Role::Follower)) };
     let stopped = |id| down(id, "refused");
     for (situation, reports, expected) in [
         ("healthy", vec![follower(1), follower(2), leader()], vec![1, 2, 3]),
@@ -340,7 +331,7 @@ fn the_public_summary_has_no_address_and_quotes_no_error() {
     let frontends = [far, frontend(SECRET, Some("down"))];
     for catalog in [CatalogProblem::NotReady(SECRET.into()), CatalogProblem::Absent(Absence::Silent(SECRET.into()))] {
         assert_eq!(assess(&reports, Some(&catalog), &frontends).summary.matches(SECRET).count(), 6);
-        let public = assess_for_public(&Overview::new(reports.to_vec()), Some(&catalog), &frontends);
+        let public = super::assess(&Overview::new(reports.to_vec()), Some(&catalog), &frontends, Audience::Public);
         assert!(public.findings.len() == 6 && !public.summary.contains(SECRET), "{}", public.summary);
     }
 }

@@ -108,7 +108,7 @@ impl State {
             Foreign => Health { cluster_id: "old".parse().ok(), ready: false, ..member },
             _ => member,
         };
-        ReplicaReport { id, health: absence(condition).map_or(Ok(health), Err), leads_for: None }
+        ReplicaReport { id, health: absence(condition).map_or(Ok(health), Err) }
     }
 
     /// What the terminal and the page say.
@@ -124,7 +124,8 @@ impl State {
         };
         let frontend =
             FrontendReport { absence: absence(self.frontend), is_foreign, ..FrontendReport::new("a:1", problem) };
-        [assess, assess_for_public].map(|assess| assess(&overview, catalog.as_ref(), std::slice::from_ref(&frontend)))
+        [Audience::Operator, Audience::Public]
+            .map(|audience| assess(&overview, catalog.as_ref(), std::slice::from_ref(&frontend), audience))
     }
 
     fn condition(&mut self, process: &Process) -> &mut Condition {
@@ -208,7 +209,8 @@ fn finalizing_is_advised_only_for_a_healthy_cluster_of_upgraded_replicas() {
             health.binary_version = if old == Some(health.id) { 1 } else { 2 };
         }
         let catalog = absence(state.catalog).map(CatalogProblem::Absent);
-        let health = assess(&Overview::new(reports), catalog.as_ref(), &[FrontendReport::new("a:1", None)]);
+        let health =
+            assess(&Overview::new(reports), catalog.as_ref(), &[FrontendReport::new("a:1", None)], Audience::Operator);
         assert_eq!(health.next_steps.contains(&NextStep::Finalize), expected, "{state:?}, {old:?}");
     }
 }
@@ -223,7 +225,7 @@ fn the_advice_matches_the_transcripts() {
         let [terminal, page] = state.assessed();
         writeln!(text, "  terminal  {}\n  page      {}", terminal.summary, page.summary).unwrap();
         for step in &page.next_steps {
-            writeln!(text, "  step      {}", step.sentence(public_name)).unwrap();
+            writeln!(text, "  step      {}", step.sentence(|process| Audience::Public.name(process))).unwrap();
         }
         if page.can_spare_leader {
             text += "  the page invites to kill the leader\n";

@@ -1,17 +1,16 @@
 //! Turns a diagnosis into the sentence that `bazaar status` and the dashboard show.
 
-use std::time::Duration;
-
 use super::{
     Absence,
     findings::{Diagnosis, Finding, Process, Verdict},
 };
 
 /// Who reads the sentence.
-#[derive(Clone, Copy)]
-pub(super) enum Audience {
+#[derive(Debug, Clone, Copy)]
+pub enum Audience {
     Operator,
-    /// Anybody who can reach a frontend, and must not learn internal addresses or paths.
+    /// Anybody who can reach a frontend, and must not learn internal addresses or paths. So the texts quote no error,
+    /// which might contain one.
     Public,
 }
 
@@ -75,7 +74,7 @@ impl Audience {
         }
     }
 
-    fn name(self, process: &Process) -> String {
+    pub fn name(self, process: &Process) -> String {
         match process {
             Process::Replica(id) => format!("replica {id}"),
             Process::Catalog => "the catalog".to_owned(),
@@ -93,11 +92,6 @@ impl Audience {
             Self::Public => for_public.to_owned(),
         }
     }
-}
-
-/// The name of a process on a page that anybody may see. It contains no address.
-pub fn public_name(process: &Process) -> String {
-    Audience::Public.name(process)
 }
 
 /// Describes a verdict, or returns `None` if it adds nothing to the findings.
@@ -126,13 +120,12 @@ fn headline(verdict: Verdict<'_>, audience: Audience) -> Option<String> {
             format!("replica {} leads, but too few replicas have free disk space", leader.id)
         }
         Verdict::NoFrontend { leader } => format!("replica {} leads, but no frontend accepts trades", leader.id),
-        Verdict::Trading { leader, leads_for, spare, .. } => {
-            let since = leads_for.map(|duration| format!(" for {}", format_duration(duration))).unwrap_or_default();
+        Verdict::Trading { leader, spare, .. } => {
             let spare = match spare {
                 0 => "cannot lose another replica".to_owned(),
                 spare => format!("can lose {}", counted(spare as u64, "more replica")),
             };
-            format!("replica {} leads term {}{since}; {spare}", leader.id, leader.term)
+            format!("replica {} leads term {}; {spare}", leader.id, leader.term)
         }
     })
 }
@@ -142,18 +135,4 @@ pub fn counted(count: impl Into<u64>, noun: &str) -> String {
     let count = count.into();
     let plural = if count == 1 { "" } else { "s" };
     format!("{count} {noun}{plural}")
-}
-
-/// Formats a duration in its two largest units: `12 s`, `3 m 12 s`, `2 h 3 m`, `4 d 2 h`.
-pub(super) fn format_duration(duration: Duration) -> String {
-    let seconds = duration.as_secs();
-    let minutes = seconds / 60;
-    let hours = seconds / 3_600;
-    let days = seconds / 86_400;
-    match (days, hours, minutes) {
-        (0, 0, 0) => format!("{seconds} s"),
-        (0, 0, _) => format!("{minutes} m {} s", seconds % 60),
-        (0, _, _) => format!("{hours} h {} m", minutes % 60),
-        (_, _, _) => format!("{days} d {} h", hours % 24),
-    }
 }

@@ -30,9 +30,10 @@ use std::{
 use anyhow::{Context as _, Result, ensure};
 use bazaar_protocol::ReplicaId;
 use bazaar_runtime::{
-    backup::{NullSink, STANDARD_STREAM, Verified, open_backup, read_archive},
+    backup::{STANDARD_STREAM, Verified, open_backup, read_archive},
     storage::data_dir::make_private,
 };
+use bazaar_shop::Timestamp;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use time::OffsetDateTime;
@@ -45,7 +46,7 @@ use crate::{
     output::{
         Report, counted,
         exit::{CliError, Exit},
-        hint, table, table_text,
+        hint, table,
         terminal::{Format, print_note},
     },
 };
@@ -93,14 +94,14 @@ enum BackupCommand {
 struct BackupReport {
     file: PathBuf,
     /// When the backup was taken, in UTC.
-    taken: String,
+    taken: Timestamp,
     #[serde(flatten)]
     backup: Verified,
 }
 
 impl BackupReport {
     fn new(file: PathBuf, backup: Verified) -> Self {
-        Self { file, taken: utc(backup.manifest.taken_unix_s), backup }
+        Self { file, taken: Timestamp::from_millis(backup.manifest.taken_unix_s.saturating_mul(1_000)), backup }
     }
 }
 
@@ -114,7 +115,7 @@ impl Report for BackupReport {
             ("last log entry", format!("index {}, term {}", manifest.index, manifest.term)),
             ("orders", manifest.orders.to_string()),
             ("digest", manifest.digest.clone()),
-            ("taken", self.taken.clone()),
+            ("taken", self.taken.to_string()),
             ("size", format!("{bytes} bytes")),
             ("checksum", checksum.clone()),
             ("files", manifest.files.len().to_string()),
@@ -125,7 +126,7 @@ impl Report for BackupReport {
         for file in &manifest.files {
             files.add_row([file.name.clone(), file.bytes.to_string(), format!("{:08x}", file.crc32)]);
         }
-        format!("{}\n\n{}", table_text(&main), table_text(&files))
+        format!("{}\n\n{}", main.trim_fmt(), files.trim_fmt())
     }
 }
 
@@ -198,28 +199,5 @@ fn must_redirect_stdout() -> Result<()> {
 /// Reads a whole backup and verifies its checksums, without unpacking it. Blocks.
 fn inspect(path: &Path) -> Result<Verified> {
     let file = open_backup(path).with_context(|| format!("cannot read backup {}", path.display()))?;
-    read_archive(BufReader::new(file), &mut NullSink).with_context(|| format!("invalid backup {}", path.display()))
-}
-
-/// Formats a Unix timestamp as a date and time in UTC.
-fn utc(unix_s: u64) -> String {
-    let taken = i64::try_from(unix_s).ok().and_then(|unix_s| OffsetDateTime::from_unix_timestamp(unix_s).ok());
-    let Some(taken) = taken else { return "after the year 9999".to_owned() };
-    let (hour, minute, second) = taken.to_hms();
-    format!("{} {hour:02}:{minute:02}:{second:02} UTC", taken.date())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::utc;
-
-    #[test]
-    fn seconds_become_dates_over_leap_days_and_centuries() {
-        assert_eq!(utc(0), "1970-01-01 00:00:00 UTC");
-        assert_eq!(utc(951_782_400 + 86_399), "2000-02-29 23:59:59 UTC");
-        assert_eq!(utc(1_709_164_800), "2024-02-29 00:00:00 UTC");
-        assert_eq!(utc(1_767_225_599), "2025-12-31 23:59:59 UTC");
-        assert_eq!(utc(4_107_542_400), "2100-03-01 00:00:00 UTC");
-        assert_eq!(utc(u64::MAX), "after the year 9999");
-    }
+    read_archive(BufReader::new(file), |_| Ok(io::sink())).with_context(|| format!("invalid backup {}", path.display()))
 }

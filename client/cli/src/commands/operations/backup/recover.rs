@@ -17,7 +17,7 @@ use crate::{
     context::Context,
     local_cluster::binaries::run_job,
     output::{
-        Report, counted, hint, or_dash, table, table_text,
+        Report, counted, hint, or_dash, table,
         terminal::{interruptible, print_note},
         verdict_cell,
     },
@@ -76,7 +76,7 @@ impl Report for RecoverReport {
         }
         notes.extend(skipped.iter().map(|why| format!("skipped: {why}")));
         let mut parts = vec![
-            table_text(&rows),
+            rows.trim_fmt(),
             notes.join("\n"),
             format!("recovered {} of cluster {cluster_id} (log index {index})", counted(*orders, "order")),
             missing(&self.recovered),

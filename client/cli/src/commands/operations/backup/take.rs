@@ -20,7 +20,7 @@ use bazaar_protocol::{
 };
 use bazaar_runtime::{
     Caller,
-    backup::{ArchiveError, NullSink, Reader, Verified},
+    backup::{ArchiveError, Reader, Verified},
     http::blocking::{BodyReader, consume},
     storage::disk::require_room,
 };
@@ -139,7 +139,7 @@ fn copy_verified(input: impl Read, output: &File, path: Option<&Path>) -> Result
     if let Some(Err(error)) = path.map(|path| require_room(path, bytes, bytes)) {
         bail!("{error}; delete old backups, or choose another disk");
     }
-    backup.unpack(&mut NullSink).map_err(explain)
+    backup.unpack(|_| Ok(io::sink())).map_err(explain)
 }
 
 /// Writes a backup to stdout while verifying it. A closed pipe is an error here, because the reader would have

@@ -12,7 +12,7 @@ use serde::Serialize;
 use super::CA_KEY;
 use crate::{
     context::Context,
-    output::{Report, hint, table, table_text, verdict_cell},
+    output::{Report, hint, table, verdict_cell},
 };
 
 const DAY: Duration = Duration::from_secs(24 * 3_600);
@@ -75,6 +75,6 @@ impl Report for CertificateReport {
             table.add_row(vec![row.file.clone().into(), verdict_cell(row.days_left, row.days_left >= 0)]);
         }
         let key = if self.has_ca_key { "\n\nca.key is here too; move it to a safe place" } else { "" };
-        format!("{}{key}", table_text(&table))
+        format!("{}{key}", table.trim_fmt())
     }
 }

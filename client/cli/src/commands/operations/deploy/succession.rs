@@ -17,7 +17,6 @@ struct Origin {
     replicas: BTreeSet<String>,
     /// The trusted CA certificates, in DER format.
     authorities: BTreeSet<Vec<u8>>,
-    /// The lines of [`REVISIONS`], oldest first.
     /// The history of the settings and tokens, oldest first: one line for each version that `bazaar setup` has bundled.
     revisions: Vec<String>,
 }

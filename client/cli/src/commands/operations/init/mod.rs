@@ -81,7 +81,8 @@ pub async fn run(context: &Context, args: InitArgs) -> Result<()> {
     context.must_match_url().await?;
     let config = context.cluster()?;
     let replicas = Replica::all(&config, context.frontend.caller());
-    let deadline = Instant::now() + Duration::from_secs(args.wait_s);
+    let timeout = Duration::from_secs(args.wait_s);
+    let deadline = Instant::now() + timeout;
     let mut last_note = String::new();
     let mut all_respond_since = None;
     loop {
@@ -124,13 +125,7 @@ pub async fn run(context: &Context, args: InitArgs) -> Result<()> {
                     // Bundles start the frontends together with the replicas, so wait until a frontend is ready. In
                     // other setups, the frontends may start only after this command.
                     if report.created && context.has_bundle {
-                        let ready = ready::wait(
-                            context,
-                            &context.frontend,
-                            ready::Goal::Ready,
-                            Duration::from_secs(args.wait_s),
-                        )
-                        .await;
+                        let ready = ready::wait(context, &context.frontend, ready::Goal::Ready, timeout).await;
                         ready.with_context(|| {
                             format!("the cluster exists but cannot accept trades yet (see {})", hint::quoted("status"))
                         })?;

@@ -39,7 +39,7 @@ use crate::{
     output::{
         Report,
         exit::{CliError, Exit},
-        hint, or_dash, table, table_text,
+        hint, or_dash, table,
         terminal::until_interrupted,
     },
 };
@@ -153,7 +153,7 @@ impl Report for StoppedLog {
                 [index.to_string(), "-".into(), "-".into(), "UNREADABLE".into(), error.clone()]
             }
         });
-        format!("{}\n\n{}", table_text(&head), text::entries_table(rows, colour))
+        format!("{}\n\n{}", head.trim_fmt(), text::entries_table(rows, colour))
     }
 }
 

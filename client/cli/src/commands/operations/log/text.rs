@@ -3,7 +3,7 @@
 use bazaar_protocol::status::raft_view::{EntryState, EntryView};
 use serde_json::Value;
 
-use crate::output::{counted, table, table_text};
+use crate::output::{abridged, counted, table};
 
 /// The summary of a log entry shows at most this many of its items.
 const ITEMS_SHOWN_MAX: usize = 3;
@@ -16,7 +16,7 @@ pub(super) fn entries_table(rows: impl IntoIterator<Item = [String; 5]>, colour:
     for row in rows {
         lines.add_row(row);
     }
-    table_text(&lines)
+    lines.trim_fmt()
 }
 
 /// Whether an entry is committed, judged only by the replica that stores it.
@@ -48,11 +48,7 @@ fn summary(items: &[Value]) -> String {
         [item] => return item_text(item),
         _ => {}
     }
-    let mut shown: Vec<String> = items.iter().take(ITEMS_SHOWN_MAX).map(item_text).collect();
-    if items.len() > ITEMS_SHOWN_MAX {
-        shown.push(format!("and {} more", items.len() - ITEMS_SHOWN_MAX));
-    }
-    format!("{}: {}", counted(items.len() as u64, "item"), shown.join(", "))
+    format!("{}: {}", counted(items.len() as u64, "item"), abridged(items.iter().map(item_text), ITEMS_SHOWN_MAX, ", "))
 }
 
 /// Describes one item of an entry, such as `buy 3 GameStart`, `list GameStart: 100 at 15.99` or `voters 1, 2, 3`. An

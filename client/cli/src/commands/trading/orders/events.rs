@@ -13,7 +13,7 @@ use super::OrdersArgs;
 use crate::{
     api::frontend::explained,
     context::Context,
-    output::{Report, or_dash, table, table_text},
+    output::{Report, abridged, or_dash, table},
 };
 
 /// An event summary lists at most this many stocks. One hold can involve thousands.
@@ -77,8 +77,7 @@ impl Report for EventsReport {
                 or_dash(event.reference.as_ref()),
             ]);
         }
-        table_text(&rows)
-            + &self.next_after.map_or_else(String::new, |after| format!("\ncontinue with --after {after}"))
+        rows.trim_fmt() + &self.next_after.map_or_else(String::new, |after| format!("\ncontinue with --after {after}"))
     }
 }
 
@@ -106,9 +105,5 @@ fn changes_text(changes: &[UnitChange]) -> String {
     let text = |change: &UnitChange| {
         format!("{}{}{}", change.name, amount("on hand", change.on_hand), amount("held", change.held))
     };
-    let mut texts: Vec<String> = changes.iter().take(CHANGES_SHOWN_MAX).map(text).collect();
-    if changes.len() > CHANGES_SHOWN_MAX {
-        texts.push(format!("and {} more", changes.len() - CHANGES_SHOWN_MAX));
-    }
-    texts.join(", ")
+    abridged(changes.iter().map(text), CHANGES_SHOWN_MAX, ", ")
 }

@@ -24,7 +24,7 @@ use crate::{
     output::{
         Report,
         exit::{CliError, Exit, Failure},
-        or_dash, table, table_text,
+        or_dash, table,
     },
 };
 
@@ -134,7 +134,7 @@ fn orders_table(orders: &[OrderView], colour: bool) -> String {
         row.push(reference.as_ref().map_or_else(String::new, ToString::to_string));
         rows.add_row(row);
     }
-    table_text(&rows)
+    rows.trim_fmt()
 }
 
 /// The report of `bazaar orders`. It keeps the arguments to show the filters if no order matches.

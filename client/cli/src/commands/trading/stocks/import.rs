@@ -38,7 +38,7 @@ use crate::{
     },
     context::Context,
     output::{
-        Report, counted,
+        Report, abridged, counted,
         exit::{CliError, Exit},
         hint,
         terminal::print_note,
@@ -150,11 +150,7 @@ impl Report for ImportReport {
 
 /// Counts the stocks and lists the first few, for example as `2 stocks (lamp, mug)`.
 fn named(stocks: &[StockName]) -> String {
-    let mut names: Vec<String> = stocks.iter().take(NAMES_SHOWN_MAX).map(ToString::to_string).collect();
-    if stocks.len() > NAMES_SHOWN_MAX {
-        names.push(format!("and {} more", stocks.len() - NAMES_SHOWN_MAX));
-    }
-    format!("{} ({})", counted(stocks.len() as u64, "stock"), names.join(", "))
+    format!("{} ({})", counted(stocks.len() as u64, "stock"), abridged(stocks.iter(), NAMES_SHOWN_MAX, ", "))
 }
 
 /// Parses a value of `--column`, such as `name=SKU`, into the field and the CSV column that has it.
