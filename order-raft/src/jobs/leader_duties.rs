@@ -100,7 +100,7 @@ impl LeaderDuties {
                 // Without a quorum these steps would only wait. A new leader must also commit an entry of its own term
                 // before it changes the membership.
                 if self.node.admit().is_ok() {
-                    self.members.finish_joint_membership().await;
+                    self.members.finish_joint_membership();
                     self.transfer_to_intact(&report).await;
                     self.transfer_to_preferred(&report, &mut preference).await;
                     self.transfer_to_reachable(&report).await;

@@ -3,6 +3,7 @@
 use bazaar_protocol::{
     api::{BootstrapPlan, BootstrapStep, MemberChange},
     internal::JoinRequest,
+    status::events::EventDetails,
 };
 use bazaar_runtime::CallError;
 use serde_json::Value;
@@ -133,4 +134,30 @@ async fn a_replica_stops_only_when_its_orders_differ_from_those_of_a_majority() 
     diverge(&voters[0]).await;
     let text = "its orders differ from the majority's (replicas 1, 2, 3); it has 0 orders";
     assert_eq!(in_time(cluster.state.failed()).await, Fault::new(FaultKind::Diverged, text));
+}
+
+/// The leader's periodic checks also make it resign if its disk hangs, so they must never wait for a commit.
+#[tokio::test]
+async fn a_leader_that_cannot_finish_an_earlier_membership_change_still_notices_a_lost_quorum() {
+    let cluster = Cluster::start(4).await;
+    let Replica { view, members, events, .. } = &*cluster.replica;
+    let is_joint = || view.membership().get_joint_config().len() > 1;
+    let postponed = members.changing.lock().await;
+    // A change that is dropped after its first step leaves a joint membership, like a leader that crashes.
+    let removal = openraft::ChangeMembers::RemoveVoters([1, 2].map(RaftId::initial).into());
+    let mut change = Box::pin(view.raft.change_membership(removal, false));
+    assert!(futures::poll!(&mut change).is_pending());
+    wait_until("the first step is applied", || {
+        cluster.state.position().membership.membership().get_joint_config().len() > 1
+    })
+    .await;
+    drop(change);
+    wait_until("the leader reports it", is_joint).await;
+
+    cluster.followers.iter().for_each(|follower| follower.respond_to(RespondsTo::Heartbeats));
+    let earlier = events.all().len();
+    drop(postponed);
+    wait_until("the leader appends the second step", || !is_joint()).await;
+    let has_noticed = || events.all()[earlier..].iter().any(|event| event.details == EventDetails::QuorumLost);
+    wait_until("the leader notices that nothing commits", has_noticed).await;
 }
