@@ -85,23 +85,6 @@ impl Followers {
         let next = self.samples.partition_point(|(index, _)| Some(*index) <= matched);
         self.samples.get(next).map_or(Duration::ZERO, |(_, at)| now.saturating_duration_since(*at))
     }
-
-    /// A follower's time lag: the age, in milliseconds, of its first missing entry. The follower has the log up to
-    /// `matched`, and the leader up to `last`. Returns 0 if it is caught up, and `None` if that entry is older than the
-    /// samples.
-    pub fn lag_ms(&self, matched: u64, last: u64, now: Instant) -> Option<u64> {
-        if matched >= last {
-            return Some(0);
-        }
-        // `next` is the first sample beyond `matched`. If that is the oldest sample, the entry may be older still.
-        let next = self.samples.partition_point(|(index, _)| *index <= matched);
-        if next == 0 && self.samples.front().is_some() {
-            return None;
-        }
-        // If there is no such sample, the entry was appended after the last sample, and its age counts as zero.
-        let since = self.samples.get(next).map_or(now, |(_, at)| *at);
-        u64::try_from(now.saturating_duration_since(since).as_millis()).ok()
-    }
 }
 
 #[cfg(test)]
@@ -121,13 +104,9 @@ mod tests {
         for (last, millis) in [(10, 0), (20, 100), (20, 150), (30, 200)] {
             followers.sample(last, at(millis));
         }
-        assert_eq!(followers.lag_ms(30, 30, at(400)), Some(0));
-        assert_eq!(followers.lag_ms(20, 30, at(400)), Some(200), "entry 21 was first seen at 200");
-        assert_eq!(followers.lag_ms(15, 30, at(400)), Some(300), "entry 16 was first seen at 100");
-        assert_eq!(followers.lag_ms(5, 30, at(400)), None, "before the first sample");
-        let lag_duration =
-            [Some(30), Some(20), Some(5), None].map(|matched| followers.lag_duration(matched, at(400)).as_millis());
-        assert_eq!(lag_duration, [0, 200, 400, 400]);
+        let lag_duration = [Some(30), Some(20), Some(15), Some(5), None]
+            .map(|matched| followers.lag_duration(matched, at(400)).as_millis());
+        assert_eq!(lag_duration, [0, 200, 300, 400, 400]);
     }
 
     #[test]

@@ -261,13 +261,12 @@ impl ClusterView {
     }
 
     /// How far `member` lags behind this leader in time: the age, in milliseconds, of the first log entry that it is
-    /// missing. Returns 0 if it is caught up, and `None` if the lag is unknown.
+    /// missing, or a lower bound after several minutes. Returns 0 if it is caught up, and `None` if the lag is unknown.
     fn lag_ms(&self, report: &RaftMetrics, member: RaftId) -> Option<u64> {
         let last = report.last_log_index.unwrap_or(0);
         // `matched` is the index of the last entry that the member has.
         let matched = last - lag_entries(report, member)?.min(last);
-        let followers = self.followers.lock();
-        followers.lag_ms(matched, last, Instant::now())
+        Some(self.followers.lock().lag_duration(Some(matched), Instant::now()).as_millis() as u64)
     }
 
     /// On a leader, explains what is wrong with a member: that it is silent, or why it lags. `None` on other replicas.

@@ -360,3 +360,17 @@ async fn a_leader_whose_disk_hangs_resigns() {
         || cluster.replica.events.all().iter().any(|event| event.what.contains("its disk is not responding"));
     wait_until("the leader resigns", has_resigned).await;
 }
+
+/// The alert for a lagging follower needs this value most when the follower has been behind for long.
+#[tokio::test]
+async fn a_follower_has_a_time_lag_even_if_its_missing_entry_is_older_than_the_samples() {
+    let cluster = Cluster::start(2).await;
+    let view = &cluster.replica.view;
+    let first = || view.members().members.into_iter().find(|member| member.id == 1).unwrap();
+    wait_until("the follower has caught up", || first().lag == Some(0)).await;
+    cluster.followers[0].respond_to(RespondsTo::Heartbeats);
+    cluster.write_entries(2).await;
+    wait_until("the follower is behind", || first().lag >= Some(2)).await;
+    *view.followers.lock() = Default::default();
+    wait_until("its lag grows", || first().lag_ms > Some(0)).await;
+}
