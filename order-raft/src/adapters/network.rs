@@ -191,11 +191,11 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         let checked = tokio::task::spawn_blocking(move || check(&path)).await;
         let index = snapshot.meta.last_log_id.map_or(0, |id| id.index);
         let began = Instant::now();
-        let sent = match checked {
+        let sent = match checked.unwrap_or_else(|panic| Err(panic.into())) {
             // The check found the snapshot corrupt, so it is not sent. When Raft retries, there is a new checkpoint, or
             // this replica has transferred leadership.
-            Ok(Err(corruption)) => Err(PeerError::Failed(corruption.to_string())),
-            _ => tokio::select! {
+            Err(corruption) => Err(PeerError::Failed(corruption.to_string())),
+            Ok(()) => tokio::select! {
                 biased;
                 closed = &mut cancel => return Err(closed.into()),
                 sent = snapshot_send::send(&link, vote, snapshot.meta, snapshot.snapshot) => sent,

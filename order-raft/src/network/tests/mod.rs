@@ -294,18 +294,27 @@ fn snapshot_directory() -> (tempfile::TempDir, SnapshotDir) {
 
 #[tokio::test]
 async fn a_corrupt_snapshot_is_not_sent_and_does_not_stop_raft() {
+    assert_not_sent(|path| Err(anyhow::anyhow!("{} is corrupt", path.display())), "is corrupt").await;
+}
+
+#[tokio::test]
+async fn a_snapshot_whose_check_panics_is_not_sent() {
+    assert_not_sent(|_| panic!("for the test"), "panicked").await;
+}
+
+async fn assert_not_sent(check: fn(&std::path::Path) -> anyhow::Result<()>, reason: &str) {
     let peer = TestPeer::responsive();
     let server = TestServer::start(peer.clone()).await;
     let (_directory, dir) = snapshot_directory();
     let snapshot = Snapshot { meta: meta(), snapshot: dir };
-    let check = Arc::new(|path: &std::path::Path| Err(anyhow::anyhow!("{} is corrupt", path.display())));
+    let check = Arc::new(check);
     let mut network =
         PeerNetwork::new(Dialers::new(peers(FIRST, CLUSTER), Connector::default()), check, Arc::new(|_, _| {}));
     network.rejected_snapshot_pause = Duration::ZERO;
     let mut client = network.new_snapshot_client(SERVER_ID, &server.member()).await;
     let sent = client.full_snapshot(Vote::new_committed(3, FIRST), snapshot, future::pending(), option()).await;
     let Err(StreamingError::Unreachable(error)) = sent else { panic!("{sent:?}") };
-    assert!(error.to_string().contains("is corrupt"), "{error}");
+    assert!(error.to_string().contains(reason), "{error}");
     assert!(peer.installed.lock().is_empty());
 }
 
