@@ -63,8 +63,8 @@ pub(crate) fn name_config(file: &Path) {
     CONFIG.get_or_init(|| path_word(file));
 }
 
-/// Adds `--data` with this directory to the `bazaar cluster` commands that are built from now on. Only the first call
-/// has an effect.
+/// Adds `--data` with this directory to the commands that are built from now on, if they have that flag. Only the first
+/// call has an effect.
 pub(crate) fn name_data(directory: &Path) {
     DATA.get_or_init(|| path_word(directory));
 }
@@ -105,6 +105,11 @@ pub(crate) fn help(subcommand: &str) -> Command {
 /// The command that replaces replica `id`, which still has the data of the `old` cluster.
 pub(crate) fn replace_old(id: ReplicaId, old: &str) -> Command {
     command(format!("members replace {id} --discard-orders {old}"))
+}
+
+/// Builds a subcommand of `bazaar certs` for the certificates in `directory`.
+pub(crate) fn certs(subcommand: &str, directory: &Path) -> Command {
+    command(format!("certs {subcommand}")).arguments(format!("--dir {}", path_word(directory)))
 }
 
 /// Builds the `bazaar stocks` command that makes this change in the user's cluster.
@@ -152,9 +157,12 @@ impl fmt::Display for Command {
     /// Writes the whole line: the binary, the subcommand, the flags that select the cluster, and then the arguments.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {}", *PROGRAM, self.words)?;
-        // `bazaar cluster` finds its processes through the data directory. The other commands connect to a URL.
-        let place = if self.words.starts_with("cluster") { ("--data", &self.data) } else { ("--url", &self.url) };
-        for (flag, value) in [place, ("--config", &self.config)] {
+        // `bazaar cluster` finds its processes through the data directory. The other commands connect to a URL, and
+        // those that inject faults need both.
+        let is_one_of = |names: &[&str]| names.iter().any(|name| self.words.starts_with(name));
+        let data = self.data.as_ref().filter(|_| is_one_of(&["cluster", "failover", "tour"]));
+        let url = self.url.as_ref().filter(|_| !is_one_of(&["cluster"]));
+        for (flag, value) in [("--data", data), ("--url", url), ("--config", self.config.as_ref())] {
             if let Some(value) = value {
                 write!(f, " {flag} {value}")?;
             }
@@ -178,6 +186,7 @@ mod tests {
     fn suggested_commands_select_the_cluster_of_the_user() {
         for (command, expected) in [
             (with_flags("cluster restart 3"), "cluster restart 3 --data D --config C"),
+            (with_flags("failover"), "failover --data D --url U --config C"),
             (with_flags("status"), "status --url U --config C"),
             (with_flags("cluster start").data(Path::new("/a b")), "cluster start --data '/a b' --config C"),
             (with_flags("cluster stop").config(Path::new("/c")), "cluster stop --data D --config /c"),

@@ -213,7 +213,7 @@ fn init(config: &ClusterConfig, args: &IssueArgs) -> Result<Issued> {
     let dir = &args.directory.dir;
     let subjects = subjects(config, &args.hosts);
     if dir.join(CA_KEY).exists() {
-        bail!("{} already has a CA; replace its certificates with: {}", dir.display(), hint::command("certs renew"));
+        bail!("{} already has a CA; replace its certificates with: {}", dir.display(), hint::certs("renew", dir));
     }
     let issuer = Issuer::new()?;
     let ca =
@@ -233,7 +233,7 @@ fn renew(config: &ClusterConfig, args: &IssueArgs) -> Result<Issued> {
              create a CA with: {}",
             key.display(),
             hint::quoted("setup"),
-            hint::command("certs init")
+            hint::certs("init", dir)
         )
     })?;
     let mut subjects = subjects(config, &args.hosts);

@@ -36,7 +36,7 @@ pub(super) fn run(context: &Context, dir: &Path) -> Result<()> {
     let shown = read(dir, SystemTime::now())?;
     context.printer.print(&shown);
     match shown.certificates.iter().find(|row| row.days_left < 0) {
-        Some(expired) => bail!("{} has expired; replace it with: {}", expired.file, hint::command("certs renew")),
+        Some(expired) => bail!("{} has expired; replace it with: {}", expired.file, hint::certs("renew", dir)),
         None => Ok(()),
     }
 }
@@ -48,7 +48,7 @@ pub(super) fn read(dir: &Path, now: SystemTime) -> Result<CertificateReport> {
     files.retain(|file| file.extension().is_some_and(|extension| extension == "pem"));
     files.sort();
     if files.is_empty() {
-        bail!("no certificates in {}; create them with: {}", dir.display(), hint::command("certs init"));
+        bail!("no certificates in {}; create them with: {}", dir.display(), hint::certs("init", dir));
     }
     let certificates = files.iter().map(|file| row(file, now)).collect::<Result<_>>()?;
     Ok(CertificateReport { certificates, has_ca_key: dir.join(CA_KEY).exists() })

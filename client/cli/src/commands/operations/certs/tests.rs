@@ -196,3 +196,29 @@ async fn connect(connector: &Connector, config: &TlsConfig) -> Result<Option<Pee
     connected?;
     Ok(opened?.1)
 }
+
+/// Without `--dir`, a suggested `certs renew` would replace the keys in another directory.
+#[test]
+fn hints_name_the_directory_of_the_failed_command() {
+    let dir = TempDir::new().unwrap();
+    let certs = dir.path().join("certs");
+    std::fs::create_dir(&certs).unwrap();
+    let empty = show::read(&certs, std::time::SystemTime::now()).unwrap_err();
+    let without_ca = renew(&ClusterConfig::parse(CONFIG).unwrap(), &arguments(dir.path())).unwrap_err();
+    initialised(dir.path()).unwrap();
+    for error in [empty, without_ca, initialised(dir.path()).unwrap_err()] {
+        assert!(error.to_string().ends_with(&format!("--dir {}", hint::path_word(&certs))), "{error}");
+    }
+}
+
+#[test]
+fn a_p_521_key_is_reported_as_unsupported() {
+    let dir = TempDir::new().unwrap();
+    initialised(dir.path()).unwrap();
+    let file = |name: &str| dir.path().join("certs").join(name).to_string_lossy().into_owned();
+    // Our libraries cannot generate one. This is an ECPrivateKey (RFC 5915): the version, the secret and the curve.
+    let der = [&[0x30, 80, 2, 1, 1, 4, 66][..], &[1; 66], &[0xa0, 7, 6, 5, 0x2b, 0x81, 4, 0, 0x23]].concat();
+    std::fs::write(file("operator.key"), pem::encode(&pem::Pem::new("EC PRIVATE KEY", der))).unwrap();
+    let error = Connector::load(file("ca.pem"), Some((file("operator.pem"), file("operator.key")))).unwrap_err();
+    assert!(format!("{error:#}").contains("unsupported type; use P-256"), "{error:#}");
+}
