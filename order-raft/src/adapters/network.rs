@@ -192,8 +192,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         let index = snapshot.meta.last_log_id.map_or(0, |id| id.index);
         let began = Instant::now();
         let sent = match checked.unwrap_or_else(|panic| Err(panic.into())) {
-            // The check found the snapshot corrupt, so it is not sent. When Raft retries, there is a new checkpoint, or
-            // this replica has transferred leadership.
+            // Only a verified snapshot is sent. If it is corrupt, then by the time Raft retries, there is a new
+            // checkpoint, or this replica has transferred leadership.
             Err(corruption) => Err(PeerError::Failed(corruption.to_string())),
             Ok(()) => tokio::select! {
                 biased;

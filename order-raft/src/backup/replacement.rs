@@ -3,13 +3,7 @@
 //! This needs neither a leader nor a quorum. A state holds only committed entries, so any intact one of the same
 //! cluster is correct, however old. It only has to reach the start of this replica's log, which supplies the rest.
 
-use std::{
-    collections::BTreeMap,
-    fs::{self},
-    io::Read,
-    path::Path,
-    time::Duration,
-};
+use std::{collections::BTreeMap, fs, io::Read, path::Path, time::Duration};
 
 use anyhow::{Context, Result, bail, ensure};
 use bazaar_protocol::{

@@ -3,7 +3,7 @@
 //! Everything that can be wrong with a backup must show here, because no replica has stopped yet.
 
 use std::{
-    fs::{self},
+    fs,
     io::Read,
     path::{Path, PathBuf},
 };

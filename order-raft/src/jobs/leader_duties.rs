@@ -21,7 +21,10 @@ use crate::{
         transfer::Transfers,
         view::{ClusterView, lag_entries},
     },
-    node::{Node, members::MemberChanges},
+    node::{
+        Node,
+        members::{MemberChanges, is_joint},
+    },
     raft::{
         events::Events,
         log_store::LogStore,
@@ -100,7 +103,13 @@ impl LeaderDuties {
                 // Without a quorum these steps would only wait. A new leader must also commit an entry of its own term
                 // before it changes the membership.
                 if self.node.admit().is_ok() {
-                    self.members.finish_joint_membership();
+                    if is_joint(&report) {
+                        // The commit may never come, and the checks above must go on meanwhile. The transfers below do
+                        // wait, because they could choose the voter that is being removed.
+                        let members = Arc::clone(&self.members);
+                        tokio::spawn(async move { members.finish_joint_membership().await });
+                        continue;
+                    }
                     self.transfer_to_intact(&report).await;
                     self.transfer_to_preferred(&report, &mut preference).await;
                     self.transfer_to_reachable(&report).await;

@@ -261,7 +261,7 @@ impl ClusterView {
     }
 
     /// How far `member` lags behind this leader in time: the age, in milliseconds, of the first log entry that it is
-    /// missing, or a lower bound after several minutes. Returns 0 if it is caught up, and `None` if the lag is unknown.
+    /// missing, or a lower bound on that. Returns 0 if it is caught up, and `None` if the lag is unknown.
     fn lag_ms(&self, report: &RaftMetrics, member: RaftId) -> Option<u64> {
         let last = report.last_log_index.unwrap_or(0);
         // `matched` is the index of the last entry that the member has.

@@ -14,7 +14,7 @@ pub fn rename_durably(from: &Path, to: &Path) -> Result<()> {
         fs::rename(from, to)?;
         File::open(path::absolute(to)?.parent().expect("nothing can replace the root"))?.sync_all()
     };
-    rename().with_context(|| format!("cannot rename {} to {}", from.display(), to.display()))
+    rename().with_context(|| format!("cannot durably rename {} to {}", from.display(), to.display()))
 }
 
 /// Deletes a directory recursively, if it exists.
