@@ -44,7 +44,7 @@ Mean latencies and total run time, in milliseconds ([all figures](evaluation/swe
 - **Trades** take \($pairs[1:] | map(1 / gain("trade"; "mean_ms")) | span) times as long with the cache, because each waits until the frontend has dropped the old value.
 - **Order reads** go to the leader in both cases. They take \($pairs[1:] | map(1 / gain("order_read"; "mean_ms")) | span) times as long with the cache, which shows how noisy the measurement is.
 - **The whole run** is \($pairs | map(run_gain) | span) times as fast with the cache. \([$pairs[] | select(run_gain < 1) | "\(.on.probability_percent) %"]
-  | if . == [] then "It is never slower." else "It is slower at \(join(", "))." end)
+  | if . == [] then "No median is slower." else "It is slower at \(join(", "))." end)
 
 ## Crashes
 
