@@ -262,9 +262,12 @@ fn observed(outage: &Outage, wall: impl Fn(MonotonicTime) -> f64) -> ObservedOut
 /// Drops the last known Raft state of a replica that has lost its data since, or whose cluster was replaced by another.
 fn forget_lost_logs(replicas: &mut [ReplicaState], overview: &Overview) {
     let cluster = overview.ready_leader().and(overview.cluster_id());
-    for replica in replicas.iter_mut().filter(|replica| !replica.is_current) {
+    for replica in replicas {
         let is_lost = replica.is_empty() || replica.health.as_ref().is_ok_and(Health::has_unusable_data);
-        if replica.raft.take_if(|raft| is_lost || cluster.is_some_and(|id| *id != raft.cluster_id)).is_some() {
+        let is_foreign = replica.health.as_ref().is_ok_and(|health| overview.is_foreign(health));
+        let is_replaced = replica.raft.as_ref().zip(cluster).is_some_and(|(raft, id)| *id != raft.cluster_id);
+        if is_foreign || is_replaced || (is_lost && !replica.is_current) {
+            replica.raft = None;
             replica.events.clear();
         }
     }
@@ -294,6 +297,19 @@ pub(crate) fn unix_ms() -> f64 {
 mod tests {
     use super::*;
     use crate::dashboard::fixtures::replica;
+
+    #[test]
+    fn the_log_of_a_replica_that_missed_a_restore_is_not_shown() {
+        let mut replicas = [1, 2, 3].map(replica);
+        for (replica, cluster) in replicas.iter_mut().zip(["old", "new", "new"]) {
+            replica.health.as_mut().unwrap().cluster_id = cluster.parse().ok();
+            replica.raft.as_mut().unwrap().cluster_id = cluster.parse().unwrap();
+        }
+        let reports = replicas.iter().map(|it| ReplicaReport { id: it.id, health: it.health.clone() });
+        let overview = Overview::new(reports.collect());
+        forget_lost_logs(&mut replicas, &overview);
+        assert_eq!(replicas.map(|it| it.raft.is_some()), [false, true, true]);
+    }
 
     #[test]
     fn every_warning_is_announced_but_only_a_local_cluster_shows_its_text() {

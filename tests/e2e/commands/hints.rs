@@ -144,3 +144,20 @@ fn the_history_shows_a_failover_that_another_command_has_caused() -> Result<()> 
         [ $(wc -L <history) -le 80 ]"#;
     succeeds(&Local::start()?, commands).map(drop)
 }
+
+/// The old cluster has committed other entries at the same indexes, which says nothing about those of the new one.
+#[test]
+fn the_log_is_not_compared_with_that_of_a_replica_that_missed_a_restore() -> Result<()> {
+    let commands = r#"
+        bazaar backup early; bazaar buy S0 1 -n 100 >orders; c restart 1; c kill 1
+        bazaar restore early --discard-orders "$(cat data/cluster-id)"; c restart 1
+        # The leader appends the trade only if it has not yet noticed that its follower is gone.
+        for units in $(seq 2 20); do
+          until bazaar members transfer 3 && bazaar buy S0 1; do sleep 0.1; done
+          kill -9 $(cat data/run/replica-2.pid); timeout 2 bazaar buy S0 $units || :
+          if bazaar log --replica 3 --limit 1 | grep "buy $units S0" >entry; then break; fi
+          c restart 2
+        done
+        cat entry; grep ' uncommitted ' entry"#;
+    succeeds(&Local::start()?, commands).map(drop)
+}

@@ -59,7 +59,8 @@ pub(super) fn diagram(view: &View, verbs: Verbs<'_>) -> Markup {
 
 /// Whether the replica is a follower with no leader contact. It may still remember the last one.
 fn lacks_leader(replica: &ReplicaState) -> bool {
-    let has_problem = replica.current().is_some_and(|raft| raft.problem.is_some());
+    // A replica of another cluster responds, but its Raft state is not kept.
+    let has_problem = replica.is_current && replica.current().is_none_or(|raft| raft.problem.is_some());
     let follower = replica.health.as_ref().ok().filter(|health| health.role == Role::Follower);
     replica.is_member && follower.is_some_and(|health| health.leader.is_none() || health.isolated || has_problem)
 }
@@ -125,6 +126,12 @@ mod tests {
         assert!(html.contains("class=\"node down\" data-node=\"1\""));
         assert_eq!((html.matches("link trades").count(), html.matches("link heartbeats").count()), (1, 1));
         assert!(!html.contains("button"));
+    }
+
+    #[test]
+    fn a_replica_of_another_cluster_does_not_follow_the_leader_that_it_remembers() {
+        assert!(!lacks_leader(&fixtures::replica(1)));
+        assert!(lacks_leader(&ReplicaState { raft: None, ..fixtures::replica(1) }));
     }
 
     #[test]

@@ -212,21 +212,22 @@ async fn show(context: &Context, args: &LogArgs) -> Result<()> {
         entries.extend(page);
     }
     let purged = Some(entries.first().map_or(last, |first| first.index - 1)).filter(|purged| *purged > start);
-    let entries = judge(context, entries).await?;
+    let entries = judge(context, &health, entries).await?;
     context.printer.print(&LogReport { replica: replica.id, entries, purged });
     Ok(())
 }
 
 /// Determines whether each entry is committed. The replica that sent the entries may not know: a follower learns of a
 /// commit late, and an isolated leader never does. So this compares the uncertain entries with the logs of all
-/// replicas.
-async fn judge(context: &Context, entries: Vec<EntryView>) -> Result<Vec<JudgedEntry>> {
+/// replicas of its cluster. One that has missed a restore has unrelated entries at the same indexes.
+async fn judge(context: &Context, sender: &Health, entries: Vec<EntryView>) -> Result<Vec<JudgedEntry>> {
     let mut logs = Vec::new();
     if entries.iter().any(|entry| !entry.committed) {
         let replicas = candidates(context, None)?;
         let views = join_all(replicas.iter().map(|replica| timeout(OPINION_TIMEOUT, replica.raft()))).await;
         // Skip replicas that timed out or failed. Each of the two `flatten` calls drops one of these.
-        logs.extend(views.into_iter().flatten().flatten().map(|view| view.log));
+        let views = views.into_iter().flatten().flatten();
+        logs.extend(views.filter(|view| Some(&view.cluster_id) == sender.cluster_id.as_ref()).map(|view| view.log));
     }
     let judged = entries.into_iter().map(|entry| {
         let position = LogPosition { term: entry.term, index: entry.index };
