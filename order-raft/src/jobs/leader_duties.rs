@@ -104,8 +104,8 @@ impl LeaderDuties {
                 // before it changes the membership.
                 if self.node.admit().is_ok() {
                     if is_joint(&report) {
-                        // The commit may never come, and the checks above must go on meanwhile. The transfers below do
-                        // wait, because they could choose the voter that is being removed.
+                        // The commit may never come, and the checks above must go on meanwhile. Planned transfers do
+                        // wait while there is a quorum, because they could choose the voter that is being removed.
                         let members = Arc::clone(&self.members);
                         tokio::spawn(async move { members.finish_joint_membership().await });
                         continue;
