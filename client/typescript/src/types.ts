@@ -94,7 +94,7 @@ export interface components {
         BasketReturn: {
             /** @description The new orders, one sell for each returned line. */
             orders: number[];
-            /** @description The amount to refund, negated. */
+            /** @description The returned units at their original prices, negated. */
             total: components["schemas"]["Total"];
         };
         /** @description A return of basket lines. */
@@ -668,7 +668,7 @@ export interface components {
         KeyBasketReturn: {
             /** @description The new orders, one sell for each returned line. */
             orders: number[];
-            /** @description Minus the amount to refund. */
+            /** @description The returned units at their original prices, negated. */
             total: components["schemas"]["Total"];
             /** @enum {string} */
             type: "basket_return";

@@ -300,7 +300,7 @@ struct KeyBasketReturn {
     r#type: BasketReturnType,
     /// The new orders, one sell for each returned line.
     orders: Vec<u64>,
-    /// Minus the amount to refund.
+    /// The returned units at their original prices, negated.
     total: bazaar_shop::values::Total,
 }
 

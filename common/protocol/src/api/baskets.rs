@@ -251,7 +251,7 @@ pub struct BasketReturnBody {
 pub struct BasketReturn {
     /// The new orders, one sell for each returned line.
     pub orders: Vec<u64>,
-    /// The amount to refund, negated.
+    /// The returned units at their original prices, negated.
     pub total: Total,
 }
 
