@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{codec, inventory::Stock, order::Order};
+use crate::inventory::Stock;
 
 /// The size of the stack buffer in which a digest and an order are hashed together. It fits an order with a typical
 /// key; larger orders take a slower path.
@@ -17,12 +17,6 @@ const CHAINED_BYTES: usize = 256;
 pub struct Digest([u8; 32]);
 
 impl Digest {
-    /// Extends the digest with an order.
-    #[must_use]
-    pub fn extended(&self, order: &Order) -> Self {
-        self.extended_by_record(&codec::encode(order))
-    }
-
     /// Extends the digest with an encoded order.
     #[must_use]
     pub fn extended_by_record(&self, record: &[u8]) -> Self {

@@ -196,7 +196,7 @@ impl Collector {
 
     /// Adds the Raft state and the events of a replica to its health. An unreachable replica keeps the last known ones.
     async fn fetch_details(&self, report: &ReplicaReport) -> ReplicaState {
-        let ReplicaReport { id, health, .. } = report.clone();
+        let ReplicaReport { id, health } = report.clone();
         if health.is_ok() {
             let url = |path| self.caller.url(&self.addresses[&id].admin, path);
             if let Ok(mut events) = self.get::<Vec<RaftEvent>>(&url("/admin/events"), DETAILS_TIMEOUT).await

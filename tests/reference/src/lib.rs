@@ -207,7 +207,7 @@ impl Model {
 
     fn record(&mut self, order: Order) -> Decision {
         let Order { number, stock_version, price, time, .. } = order;
-        self.digests.push(self.digest().extended(&order));
+        self.digests.push(self.digest().extended_by_record(&bazaar_shop::codec::encode(&order)));
         self.events.push(Event::Order(order.clone()));
         self.orders.push(order);
         Decision::Ordered { number, stock_version, price, time }

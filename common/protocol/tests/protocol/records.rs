@@ -75,12 +75,13 @@ proptest! {
 
 #[test]
 fn the_digest_depends_on_all_orders_and_their_sequence() {
-    let start = Digest::default();
-    let one_two = start.extended(&order(1)).extended(&order(2));
-    assert_ne!(one_two, start.extended(&order(2)).extended(&order(1)));
-    assert_ne!(one_two, start.extended(&order(1)));
-    let changed = Order { stock_version: 3, ..order(2) };
-    assert_ne!(one_two, start.extended(&order(1)).extended(&changed));
+    let digest = |orders: &[Order]| {
+        orders.iter().fold(Digest::default(), |digest, order| digest.extended_by_record(&encode(order)))
+    };
+    let one_two = digest(&[order(1), order(2)]);
+    assert_ne!(one_two, digest(&[order(2), order(1)]));
+    assert_ne!(one_two, digest(&[order(1)]));
+    assert_ne!(one_two, digest(&[order(1), Order { stock_version: 3, ..order(2) }]));
 }
 
 #[test]

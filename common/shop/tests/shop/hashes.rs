@@ -43,7 +43,7 @@ fn a_digest_hashes_the_previous_digest_and_the_record() {
             restock: true,
             other_events: 0,
         };
-        let first = Digest::default().extended(&order);
+        let first = Digest::default().extended_by_record(&codec::encode(&order));
         let text = |bytes: &[u8]| blake3::hash(bytes).to_hex().to_string();
         let expected = text(&[&[0; 32], &codec::encode(&order)[..]].concat());
         assert_eq!(first.to_string(), expected, "key of {key_bytes} bytes");

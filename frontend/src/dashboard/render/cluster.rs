@@ -28,8 +28,7 @@ pub(super) fn state(view: &View) -> Markup {
     let (verdict, reasons) = summary.split_once(": ").unwrap_or((summary, ""));
     html! {
         div #banner class={ "banner " (class) } data-can-spare-leader[view.condition.can_spare_leader] {
-            p.sentence aria-hidden="true" { strong { (verdict) } " " span { (reasons) } }
-            p.visually-hidden role="status" { (summary) }
+            p.sentence role="status" { strong { (verdict) } " " span { (reasons) } }
             p.now { (&clock(view.at_unix_ms)[..8]) " UTC" }
         }
         div #warnings role="status" { @for warning in &view.warnings { p { (warning) } } }
@@ -170,8 +169,8 @@ mod tests {
     fn screen_readers_get_a_sentence_without_the_time() {
         let banner = state(&fixtures::view()).into_string();
         assert!(banner.contains("class=\"banner healthy\""));
-        let spoken = banner.split("role=\"status\"").nth(1).unwrap();
-        assert!(!spoken.contains("3 m 12 s") && spoken.contains("leads term 7;"));
+        let spoken = banner.split("role=\"status\"").nth(1).unwrap().split("</p>").next().unwrap();
+        assert!(!spoken.contains("UTC") && spoken.contains("leads term 7;"));
     }
 
     #[test]

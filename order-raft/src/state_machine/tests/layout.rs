@@ -45,7 +45,7 @@ proptest! {
         prop_assert!(all.iter().map(|order| order.number).eq(1..=count));
         let mut digest = Digest::default();
         for order in &all {
-            digest = digest.extended(order);
+            digest = digest.extended_by_record(&bazaar_shop::codec::encode(order));
             prop_assert_eq!(db.order(order.number).unwrap(), Some(order.clone()));
             prop_assert_eq!(db.orders_after(order.number, usize::MAX).unwrap(), &all[order.number as usize..]);
             prop_assert_eq!(db.digest_at(order.number).unwrap(), Some(digest));

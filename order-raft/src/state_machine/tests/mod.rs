@@ -261,7 +261,7 @@ fn check_consistency(state: &ReplicatedState) {
     let mut traded: BTreeMap<StockName, (i128, u64, u64)> = BTreeMap::new();
     for (order, number) in orders.iter().zip(1..) {
         assert_eq!(order.number, number);
-        digest = digest.extended(order);
+        digest = digest.extended_by_record(&bazaar_shop::codec::encode(order));
         assert_eq!(db.digest_at(number).unwrap(), Some(digest));
         let (net, volume, version) = traded.entry(order.name).or_insert((0, 0, 1));
         let quantity = order.quantity.get();

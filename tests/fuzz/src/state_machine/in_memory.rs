@@ -160,7 +160,7 @@ impl Replica for InMemory {
         let stored = number - number % DIGEST_EVERY_ORDERS;
         let start = if stored == 0 { Digest::default() } else { self.rows.read(META, &digest_key(stored))? };
         (stored + 1..=number).try_fold(start, |digest, next| {
-            Some(digest.extended(&self.rows.order(next).expect("a map does not fail")?))
+            Some(digest.extended_by_record(&codec::encode(&self.rows.order(next).expect("a map does not fail")?)))
         })
     }
 
