@@ -198,7 +198,7 @@ fn a_checkpoint_counts_only_after_it_has_been_renamed() {
     let name = format!("snapshots/checkpoint-{:020}-term-{:020}", 2, 1);
     std::os::unix::fs::symlink("nowhere", directory.path().join(name)).unwrap();
     let error = checkpoint().unwrap_err().to_string();
-    assert!(error.starts_with("cannot rename"), "{error}");
+    assert!(error.starts_with("cannot durably rename"), "{error}");
     assert_eq!(state.generations.newest_checkpoint(), Some(first));
 }
 
@@ -270,7 +270,7 @@ fn a_checkpoint_is_renamed_before_it_is_deleted() {
     let obstacle = directory.path().join("snapshots/removed/obstacle");
     std::fs::create_dir_all(&obstacle).unwrap();
     let refused = checkpoint(4).unwrap_err().to_string();
-    assert!(refused.contains("cannot rename"), "{refused}");
+    assert!(refused.contains("cannot durably rename"), "{refused}");
     StateDb::position_in(&oldest).unwrap();
     std::fs::remove_dir(&obstacle).unwrap();
     checkpoint(5).unwrap();
