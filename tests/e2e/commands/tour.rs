@@ -90,11 +90,14 @@ async fn every_page_of_the_tour_fits_a_terminal_of_80_by_24() -> Result<()> {
     }
     let Finished { status, out, .. } = tour.finish()?;
     ensure!(status.success() && out.contains("== What to try next"), "{status}\n{out}");
+    // The number of rows must not depend on where the checkout and the temporary directory are.
+    let out = out.replace(&binary("bazaar").display().to_string(), "bazaar");
+    let out = out.replace(&cluster.prepared.directory().display().to_string(), ".");
     for page in out.split(QUESTION) {
         // The first line is the rest of the last prompt.
         let lines: Vec<&str> = page.lines().skip(1).collect();
         let rows: usize = lines.iter().map(|line| line.len().div_ceil(80).max(1)).sum();
-        // Commands are not wrapped, so that they can be copied. Here they contain the test's long paths.
+        // Commands are not wrapped, so that they can be copied. Here they name the test's cluster.
         ensure!(lines.iter().all(|line| line.len() <= 80 || line.contains(" --config ")), "too wide:\n{page}");
         ensure!(rows <= 24, "{rows} rows:\n{page}");
     }
