@@ -9,6 +9,7 @@
 mod backup;
 mod crashes;
 mod deploy;
+mod disks;
 mod formats;
 mod guides;
 mod readme;

@@ -10,7 +10,10 @@ use bazaar_protocol::{
     ClusterId, ReplicaId,
     config::{ClusterConfig, ReplicaConfig},
 };
-use bazaar_runtime::{Caller, backup::read_archive, http::blocking, offload, storage::files::rename_durably};
+use bazaar_runtime::{
+    Caller, backup::read_archive, http::blocking, offload, storage::files::rename_durably,
+    telemetry::process::require_space,
+};
 use futures::{StreamExt, stream::FuturesUnordered};
 use serde::{Deserialize, Serialize, de::IgnoredAny};
 use tokio::time::{sleep, timeout};
@@ -106,7 +109,10 @@ pub(crate) fn rebuild(data: &Path, log: LogBounds) -> Result<bool> {
     for checkpoint in stored_checkpoints(data).iter().rev() {
         let reaches = StateDb::position_in(checkpoint).is_ok_and(|found| found.last_applied >= log.purged);
         if reaches && StateDb::verify(checkpoint).is_ok() {
-            StateDb::open_read_only(checkpoint)?.copy_rows(&draft.path)?;
+            let intact = StateDb::open_read_only(checkpoint)?;
+            // The caller retries, and must not fill the disk each time.
+            require_space(data, intact.file_bytes()?).context("cannot rebuild the state from its snapshot")?;
+            intact.copy_rows(&draft.path)?;
             return complete(&draft, data).map(|()| true);
         }
     }

@@ -24,6 +24,7 @@ use crate::{
     node::report::Reporter,
     proposer::clock::ClusterClock,
     raft::{log_store::LogStore, status::established_leader, types::StoredMembership},
+    state_machine::ReplicatedState,
 };
 
 /// The loop runs whenever a link or a peer's status changes, and at least this often.
@@ -36,6 +37,7 @@ pub(crate) struct LinkKeeper {
     pub(crate) view: Arc<ClusterView>,
     pub(crate) dialers: Dialers,
     pub(crate) log: LogStore,
+    pub(crate) state: Arc<ReplicatedState>,
     pub(crate) clock: Arc<ClusterClock>,
     pub(crate) gate: Arc<Gate>,
     pub(crate) reporter: Arc<Reporter>,
@@ -73,6 +75,7 @@ impl LinkKeeper {
             };
             *self.view.peers.sync_time.lock() = own_sync;
             *self.view.peers.unsynced_for.lock() = self.log.unsynced_for();
+            *self.view.peers.read_wait.lock() = self.state.waits.longest().max(self.log.waits.longest());
             *self.view.peers.quorum_sync_time.lock() = quorum_value(&members, sync).unwrap_or_default().max(own_sync);
             let report = self.view.raft_metrics();
             *self.view.peers.leads_term.lock() =

@@ -2,8 +2,12 @@
 //!
 //! Such a replica still votes and applies entries, so a repair is never urgent. It starts only when it can finish, and
 //! when the other replicas keep trading without this one.
+//!
+//! The corruption may also pass, as when a volume was away for a moment. A restart would then end it, so waiting must end
+//! it too. [`retry_failed_reads`] does that for a read that has failed, and the [scrub](super::scrub) for wrong bytes.
 
 use std::{
+    collections::BTreeSet,
     path::PathBuf,
     sync::{Arc, atomic::Ordering},
     time::{Duration, Instant},
@@ -11,7 +15,7 @@ use std::{
 
 use anyhow::{Result, ensure};
 use bazaar_protocol::internal::RejoinRequest;
-use bazaar_runtime::{Caller, telemetry::process::free_bytes};
+use bazaar_runtime::{Caller, telemetry::process::free_bytes, ticks};
 use futures::future::join_all;
 use tokio::time::{sleep, timeout};
 
@@ -22,6 +26,7 @@ use crate::{
     network::messages::{LinkKind, ToPeer},
     raft::{
         data_dir::{Part, free_copy_directory},
+        fault::{Fault, RETRY_PAUSE},
         log_store::LogStore,
         problems::Problems,
         types::RaftId,
@@ -52,15 +57,21 @@ impl RepairTrigger {
             // Stagger the delay by replica number, so that two corrupt replicas that asked to leave simultaneously and
             // blocked each other retry at different times.
             sleep(ROUND_EVERY + Duration::from_millis(self.view.id() % 10 * 10)).await;
-            let Some((part, corruption)) = self.condition.corruption() else {
-                // There is no corruption, or a snapshot from the leader has repaired it. Delete any state that was
-                // fetched for a repair. If the deletion fails, a later round retries.
+            let needs_repair = |(part, _): &_| self.condition.corruption_in(*part).needs_repair(Instant::now());
+            let Some((part, corruption)) = self.condition.corruption().filter(needs_repair) else {
+                // There is no corruption, it has passed, or a snapshot from the leader has repaired it. Delete any state
+                // that was fetched for a repair. If the deletion fails, a later round retries.
+                self.condition.is_leaving.store(false, Ordering::SeqCst);
+                self.condition.repair_obstacle.end(&());
                 let _ = replacement::discard(&self.data).await;
                 continue;
             };
             let started = Instant::now();
             match self.prepare(part, applied).await {
+                Ok(()) if corruption.is_readable_again().await => self.condition.corruption_in(part).end(&corruption),
                 Ok(()) => {
+                    // A read that has failed for this long is a bad block, so the restart must not wait for it again.
+                    let corruption = Fault::corrupt(corruption.message);
                     // If the transfer fails, that is recorded as an event, and the other replicas elect a leader.
                     let _ = self.transfers.transfer_leadership("it is restarting for a repair").await;
                     // Reporting the fault shuts this replica down. The task then only waits to be cancelled.
@@ -108,8 +119,13 @@ impl RepairTrigger {
         self.condition.is_leaving.store(true, Ordering::SeqCst);
         let membership = self.view.membership();
         let staying = join_all(membership.voter_ids().map(|id| self.stays(id, applied))).await;
-        let is_safe = is_quorum(&membership, &staying.into_iter().flatten().collect());
+        let staying: BTreeSet<RaftId> = staying.into_iter().flatten().collect();
+        let is_safe = is_quorum(&membership, &staying);
         ensure!(is_safe, "the repair is deferred until the other replicas form a quorum without it");
+        // A new log is filled from the leader's old data. If all disks are failing together, that would stop the leader.
+        let is_intact = |id: &RaftId| self.view.peers.get(*id).status().is_some_and(|status| !status.is_corrupt);
+        let has_source = part == Part::State || staying.iter().any(is_intact);
+        ensure!(has_source, "the repair is deferred until another replica can read all of its data");
         Ok(())
     }
 
@@ -127,6 +143,21 @@ impl RepairTrigger {
         let delivered = in_time.ok()?;
         let stays = delivered.ok()?;
         stays.then_some(id)
+    }
+}
+
+/// Keeps reading the files that could not be read, and ends the corruption when that succeeds. Never returns.
+pub(crate) async fn retry_failed_reads(condition: Arc<Condition>) {
+    let mut ticks = ticks(RETRY_PAUSE);
+    loop {
+        ticks.tick().await;
+        for known in [Part::State, Part::Log].map(|part| condition.corruption_in(part)) {
+            if let Some(fault) = known.get()
+                && fault.is_readable_again().await
+            {
+                known.end(&fault);
+            }
+        }
     }
 }
 
@@ -155,7 +186,10 @@ pub(crate) async fn rejoin(view: Arc<ClusterView>, state: Arc<ReplicatedState>, 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::tests::{Cluster, in_time};
+    use crate::{
+        node::tests::{Cluster, in_time, wait_until},
+        replica::Replica,
+    };
 
     #[tokio::test]
     async fn a_corrupt_replica_counts_on_no_voter_that_lags_or_leaves_too() {
@@ -176,5 +210,43 @@ mod tests {
         assert_eq!(leave(1).await, waits);
         cluster.condition_of(1).is_leaving.store(true, Ordering::SeqCst);
         assert_eq!(leave(0).await, waits);
+    }
+
+    #[tokio::test]
+    async fn a_replica_keeps_its_log_while_no_other_could_supply_a_new_one() {
+        let cluster = Cluster::start(2).await;
+        let view = &cluster.replica.view;
+        for follower in 0..2 {
+            cluster.condition_of(follower).corruption_in(Part::Log).note(Fault::corrupt("a bit"));
+        }
+        let is_corrupt = |id| view.peers.get(id).status().is_some_and(|status| status.is_corrupt);
+        wait_until("the leader knows", || view.others().all(is_corrupt)).await;
+        let trigger = cluster.replica.repair_trigger();
+        // An attempt fails for another reason if a follower responds late.
+        in_time(async {
+            while !trigger.prepare(Part::Log, 0).await.unwrap_err().to_string().ends_with("can read all of its data") {
+                tokio::task::yield_now().await;
+            }
+        })
+        .await;
+    }
+
+    #[tokio::test]
+    #[cfg(target_os = "linux")]
+    async fn a_running_replica_forgets_a_failed_read_when_the_file_can_be_read() {
+        let cluster = Cluster::start(0).await;
+        let Replica { state, condition, .. } = &*cluster.replica;
+        let file = state.generations.current().unwrap().join("table");
+        std::os::unix::fs::symlink("/proc/self/mem", &file).unwrap();
+        condition.corruption_in(Part::Log).note(Fault::unreadable(&file, "in the log"));
+        // A backup has found this in a checkpoint that no longer exists.
+        state.note_old_corruption(Fault::unreadable("lent/table".as_ref(), "in the state"));
+        assert!(!state.old_corruption().unwrap().is_readable_again().await);
+        let problems = cluster.replica.health().problems;
+        assert!(problems[0].problem.contains("cannot read some of its data from its disk"), "{problems:?}");
+
+        std::fs::remove_file(&file).unwrap();
+        std::fs::write(&file, "rows").unwrap();
+        wait_until("both faults have ended", || !condition.is_corrupt()).await;
     }
 }

@@ -3,6 +3,9 @@
 //! A follower hardly ever reads old data. Without a *scrub*, it would find corruption only when it becomes the leader,
 //! and by then there may be no quorum left to repair it. A scrub only records the corruption; [`super::repair`] acts on
 //! it.
+//!
+//! A restart forgets the corruption and scrubs again, which is the cure if a disk has returned wrong bytes only for a
+//! while. So a replica that cannot be repaired also scrubs again, and forgets the corruption if it finds none.
 
 use std::{sync::Arc, time::Duration};
 
@@ -10,41 +13,66 @@ use bazaar_runtime::offload;
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    raft::{fault::Fault, log_store::LogStore},
+    raft::{
+        data_dir::Part,
+        fault::{Fault, KnownCorruption},
+        log_store::LogStore,
+        problems::Problems,
+    },
     state_machine::{ReplicatedState, condition::Condition, families::FAMILIES},
 };
 
 /// The interval between scrubs. The first scrub runs at startup, because files are often corrupted during an outage.
 const SCRUB_EVERY: Duration = Duration::from_secs(6 * 3_600);
+/// The interval after a scrub that has failed, and while a repair is blocked.
+const SCRUB_AGAIN_AFTER: Duration = Duration::from_secs(10);
 /// The shortest pause after a step of about 1 MiB.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 /// A pause is at least this many times as long as its step, so the scrub slows down when trades need the disk or the CPU.
 const PAUSE_PER_STEP: u32 = 19;
 
-/// Scrubs now, and again after each pause of [`SCRUB_EVERY`]. Never returns.
+/// Scrubs now, and again after each pause of [`SCRUB_EVERY`], or sooner after a problem. Never returns.
 pub(crate) async fn run(log: LogStore, state: Arc<ReplicatedState>, condition: Arc<Condition>) {
+    let problem = Problems::default();
+    let mut due = Instant::now();
     loop {
-        scrub(&log, &state, &condition).await;
-        sleep(SCRUB_EVERY).await;
+        if Instant::now() >= due || condition.repair_obstacle.get(&()).is_some() {
+            match scrub(&log, &state, &condition).await {
+                Ok(()) => {
+                    tracing::info!("scrubbed all stored orders and log entries; their checksums are correct");
+                    problem.end(&());
+                    due = Instant::now() + SCRUB_EVERY;
+                }
+                // The data after the fault has not been read, so the scrub stays due.
+                Err(error) if problem.note((), &error.message) => {
+                    tracing::error!(%error, "cannot read all stored data")
+                }
+                Err(_) => {}
+            }
+        }
+        sleep(SCRUB_AGAIN_AFTER).await;
     }
 }
 
-/// Reads the entire log and state once to verify their checksums. Corruption is recorded for a later repair, and the
-/// result is logged.
-async fn scrub(log: &LogStore, state: &Arc<ReplicatedState>, condition: &Condition) {
-    // Corruption in the log is only recorded, and the replica keeps running, because Raft does not need these old
-    // entries now. `repair.rs` decides when the replica can leave for a repair.
-    let log = scrub_log(log).await.inspect_err(|fault| {
-        if fault.is_untrusted() {
-            condition.old_log_corruption.get_or_init(|| fault.clone());
-        }
-    });
-    // The state store itself records any corruption it finds.
-    let state = scrub_state(state).await;
-    match log.and(state) {
-        Ok(()) => tracing::info!("scrubbed all stored orders and log entries; their checksums are correct"),
-        Err(error) => tracing::error!(%error, "cannot read all stored data"),
+/// Reads the entire log and state once to verify their checksums. Corruption is only recorded, and the replica keeps
+/// running, because Raft does not need this old data now.
+async fn scrub(log: &LogStore, state: &Arc<ReplicatedState>, condition: &Condition) -> Result<(), Fault> {
+    let of_log = record(&condition.corruption_in(Part::Log), scrub_log(log)).await;
+    let of_state = record(&condition.corruption_in(Part::State), scrub_state(state)).await;
+    of_log.and(of_state)
+}
+
+/// Runs the scrub of one part, and updates what is `known` about that part.
+async fn record(known: &KnownCorruption, scrub: impl Future<Output = Result<(), Fault>>) -> Result<(), Fault> {
+    // A scrub does not read RocksDB's filters. It cannot clear a failed read, which has a better test: its whole file.
+    let suspected = known.get().filter(|fault| fault.unreadable.is_none());
+    let result = scrub.await;
+    match (&result, suspected) {
+        (Ok(()), Some(fault)) => known.end(&fault),
+        (Err(fault), _) if fault.is_untrusted() => known.note(fault.clone()),
+        _ => {}
     }
+    result
 }
 
 /// Reads all log entries in small, throttled batches to verify their checksums. Returns the first fault.
@@ -103,8 +131,8 @@ mod tests {
         assert_eq!(in_time(scrub_log(&replica.log)).await, Ok(()));
 
         replica.log.corrupt(last);
-        in_time(scrub(&replica.log, &replica.state, &replica.condition)).await;
-        let corruption = replica.condition.old_log_corruption.get().expect("the corruption is recorded");
+        in_time(scrub(&replica.log, &replica.state, &replica.condition)).await.unwrap_err();
+        let corruption = replica.condition.corruption_in(Part::Log).get().expect("the corruption is recorded");
         assert!(
             corruption.kind == FaultKind::Corrupt && corruption.message.contains(&format!("index {last}")),
             "{corruption}"
@@ -112,10 +140,30 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_scrub_that_finds_nothing_ends_only_wrong_bytes_from_before_its_start() {
+        let wrong = Fault::corrupt("a bit");
+        let unreadable = Fault::unreadable("1.sst".as_ref(), "EIO");
+        for (fault, is_from_before, remains) in
+            [(&wrong, true, false), (&wrong, false, true), (&unreadable, true, true)]
+        {
+            let known = KnownCorruption::default();
+            if is_from_before {
+                known.note(fault.clone());
+            }
+            let scrub = async {
+                known.note(fault.clone());
+                Ok(())
+            };
+            record(&known, scrub).await.unwrap();
+            assert_eq!(known.get().is_some(), remains, "{fault}, from before: {is_from_before}");
+        }
+    }
+
+    #[tokio::test]
     async fn a_scrub_finds_corruption_at_the_end_of_the_last_family_of_the_state() {
         let cluster = Cluster::start(0).await;
         add_rows_with_late_corruption(&cluster.state, FAMILIES[FAMILIES.len() - 1]);
-        in_time(scrub(&cluster.replica.log, &cluster.state, &cluster.replica.condition)).await;
+        in_time(scrub(&cluster.replica.log, &cluster.state, &cluster.replica.condition)).await.unwrap_err();
         let corruption = cluster.state.old_corruption().expect("the corruption is recorded");
         assert!(
             corruption.kind == FaultKind::Corrupt && corruption.message.contains("checksum mismatch"),

@@ -11,6 +11,7 @@
 //! - [`frontends`] tells a leader to transfer leadership if frontends reach only another replica.
 //! - [`preference`] tells a leader to transfer leadership to a replica that the configuration prefers, or that is much
 //!   closer to a quorum.
+//! - [`stalls`] tells a leader to resign if its reads hang, and a follower's do not.
 //! - [`followers`] tracks which followers lag or are silent, and [`roster`] lists the frontends for operators.
 //! - [`transfer`] carries out a transfer. `heartbeats.rs` silences a leader that cannot commit.
 //!
@@ -36,5 +37,6 @@ pub mod frontends;
 pub(crate) mod heartbeats;
 pub mod preference;
 pub mod roster;
+pub(crate) mod stalls;
 pub mod transfer;
 pub mod view;

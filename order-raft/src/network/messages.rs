@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     raft::{
         formats::{self, Plain},
+        log_store::IDLE_SYNC_EVERY,
         types::{LogId, RaftId, SnapshotMeta, TypeConfig, Vote},
     },
     snapshot_dir::SnapshotFile,
@@ -107,7 +108,7 @@ pub struct PeerStatus {
     /// The newest cluster version that the sender's binary can apply.
     pub binary_version: ClusterVersion,
     pub summary: Summary,
-    /// Whether the sender cannot read some of its old data, or a read hangs. It then should not lead.
+    /// Whether the sender cannot read some of its old data. It then should not lead.
     pub is_corrupt: bool,
     pub room: Room,
     /// The round trip from the sender to a quorum; `None` if the sender reaches no quorum.
@@ -122,6 +123,8 @@ pub struct PeerStatus {
     pub leads_term: Option<u64>,
     /// The leader that the sender no longer hears from; `None` if the sender has not lost its leader.
     pub lost_leader: Option<LostLeader>,
+    /// For how long the sender's disk has kept a read waiting; zero if none is waiting.
+    pub read_wait: Duration,
 }
 
 /// A voter no longer hears from its leader. This is not a vote and promises nothing (ADR 0007).
@@ -139,5 +142,10 @@ impl PeerStatus {
     /// Whether the sender's disk is so full that its reserve is in use.
     pub fn is_full(&self) -> bool {
         self.room != Room::Enough
+    }
+
+    /// For how long the sender's disk has kept a read or a write waiting, at least.
+    pub(crate) fn disk_wait(&self) -> Duration {
+        self.read_wait.max(self.unsynced_for.saturating_sub(IDLE_SYNC_EVERY))
     }
 }

@@ -68,6 +68,8 @@ pub struct Peers {
     pub(crate) sync_time: Mutex<Duration>,
     /// The time since this replica's disk last completed a sync.
     pub(crate) unsynced_for: Mutex<Duration>,
+    /// For how long this replica's disk has kept a read waiting; zero if none is waiting.
+    pub(crate) read_wait: Mutex<Duration>,
     /// A quorum's fsync latency: that of the slowest disk in the fastest quorum, and at least this replica's own.
     pub(crate) quorum_sync_time: Mutex<Duration>,
     /// When this replica last took part in an election, or got an append from any leader. [`Self::reset_silence`] does
@@ -116,6 +118,7 @@ impl Peers {
             quorum_round_trip: Mutex::default(),
             sync_time: Mutex::default(),
             unsynced_for: Mutex::default(),
+            read_wait: Mutex::default(),
             quorum_sync_time: Mutex::default(),
             progress_at: Mutex::default(),
             leads_term: Mutex::default(),

@@ -20,6 +20,7 @@ use std::{
 
 use anyhow::{Context, Result};
 use bazaar_runtime::storage::data_dir::{has_marker, write_durably};
+use serde::{Deserialize, Serialize};
 
 use super::fault::{Fault, FaultKind};
 
@@ -50,7 +51,7 @@ const DIVERGED_FILE: &str = "DIVERGED";
 const REPAIRS_MAX: usize = 3;
 
 /// The halves of a data directory. A repair replaces the corrupt one and keeps the other (ADR 0014).
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Part {
     /// The replica's log entries and its vote, and the identity under which it stored them.
     Log,

@@ -100,10 +100,11 @@ async fn run_until(
         listeners: &listeners,
         shutdown: &shutdown,
     };
-    if let Some(fault) = super::repair::fault_before_restart() {
-        return corrupt.wait_for_upgrade(&fault).await;
+    let before_restart = super::repair::fault_before_restart();
+    if let Some((_, fault)) = before_restart.as_ref().filter(|(_, fault)| fault.is_incompatible()) {
+        return corrupt.wait_for_upgrade(fault).await;
     }
-    let stores = match open_stores(&corrupt, options, stopper).await {
+    let stores = match open_stores(&corrupt, options, stopper, before_restart).await {
         Ok(Some(stores)) => stores,
         Ok(None) => return Ok(()),
         Err(error) => {
@@ -165,7 +166,13 @@ fn lock_directory(data: &Path) -> Result<DataDir> {
 }
 
 /// Opens both parts of the data directory, and repairs those that are corrupt. Returns `None` on shutdown.
-async fn open_stores(corrupt: &Corrupt<'_>, options: &Options, stopper: &Arc<Stopper>) -> Result<Option<Stores>> {
+/// `failed_read` is the one that has made this process restart, if any.
+async fn open_stores(
+    corrupt: &Corrupt<'_>,
+    options: &Options,
+    stopper: &Arc<Stopper>,
+    mut failed_read: Option<(Part, Fault)>,
+) -> Result<Option<Stores>> {
     let Corrupt { data, shutdown, .. } = *corrupt;
     if recorded_fault(data, Part::State)?.is_none() {
         // The state needs no repair, so a leftover replacement is useless. It may even be what filled the disk.
@@ -174,23 +181,25 @@ async fn open_stores(corrupt: &Corrupt<'_>, options: &Options, stopper: &Arc<Sto
     // If the log is corrupt, the state is opened early, so that other replicas can fetch it during the repair.
     let mut state = None;
     let (identity, mut log) = loop {
-        let fault = match unless_corrupt(data, Part::Log, open_log(corrupt, options, stopper)).await? {
+        let fault = match unless_corrupt(data, Part::Log, &mut failed_read, open_log(corrupt, options, stopper)).await?
+        {
             Ok(Some(opened)) => break opened,
             Ok(None) => return Ok(None),
             Err(fault) => fault,
         };
-        if state.is_none() {
-            state = unless_corrupt(data, Part::State, async { ReplicatedState::open(data) }).await?.ok();
-        }
-        corrupt.replace_log(&fault, &mut state).await?;
+        let offered = match state.take() {
+            Some(state) => Ok(state),
+            None => unless_corrupt(data, Part::State, &mut failed_read, async { ReplicatedState::open(data) }).await?,
+        };
+        state = corrupt.replace_log(&fault, offered).await?;
         if shutdown.is_cancelled() {
             return Ok(None);
         }
     };
     let cluster_id = identity.cluster_id.clone().context("the replica has no cluster id")?;
     loop {
-        let opened = state.take();
-        let fault = match unless_corrupt(data, Part::State, open_state(corrupt, opened, &mut log, &identity)).await? {
+        let open = open_state(corrupt, state.take(), &mut log, &identity);
+        let fault = match unless_corrupt(data, Part::State, &mut failed_read, open).await? {
             Ok(state) => return Ok(Some(Stores { identity, log, state })),
             Err(fault) => fault,
         };
@@ -203,10 +212,16 @@ async fn open_stores(corrupt: &Corrupt<'_>, options: &Options, stopper: &Arc<Sto
 
 /// Runs `open` for one part of the data directory, and classifies its errors. `Ok(Err(fault))` means that the part is
 /// corrupt or has diverged. `Err` is any other error, such as a full disk or an invalid option, which leaves the data
-/// intact.
-async fn unless_corrupt<T>(data: &Path, part: Part, open: impl Future<Output = Result<T>>) -> Result<Result<T, Fault>> {
+/// intact. A `failed_read` in this part is returned once, in place of opening it.
+async fn unless_corrupt<T>(
+    data: &Path,
+    part: Part,
+    failed_read: &mut Option<(Part, Fault)>,
+    open: impl Future<Output = Result<T>>,
+) -> Result<Result<T, Fault>> {
     // An earlier run found corruption. The startup checks might not find it again.
-    if let Some(fault) = recorded_fault(data, part)? {
+    let failed_read = failed_read.take_if(|(failed, _)| *failed == part).map(|(_, fault)| fault);
+    if let Some(fault) = recorded_fault(data, part)?.or(failed_read) {
         return Ok(Err(fault));
     }
     match open.await {

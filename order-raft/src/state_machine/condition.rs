@@ -2,7 +2,7 @@
 //! whether it keeps up with the leader. Raft knows none of this.
 
 use std::{
-    sync::{Arc, OnceLock, atomic::AtomicBool},
+    sync::{Arc, atomic::AtomicBool},
     time::{Duration, Instant},
 };
 
@@ -10,7 +10,11 @@ use bazaar_runtime::storage::disk::Room;
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::{
-    raft::{data_dir::Part, fault::Fault, problems::Problems},
+    raft::{
+        data_dir::Part,
+        fault::{Fault, KnownCorruption},
+        problems::Problems,
+    },
     state_machine::ReplicatedState,
 };
 
@@ -26,7 +30,7 @@ pub struct Condition {
     /// This replica is checking whether it can leave for a repair. Meanwhile, others must not count on it.
     pub(crate) is_leaving: AtomicBool,
     /// Corruption in log entries that Raft has not needed so far.
-    pub(crate) old_log_corruption: OnceLock<Fault>,
+    old_log_corruption: Arc<KnownCorruption>,
     /// Why the repair of [`Self::corruption`] has not started.
     pub(crate) repair_obstacle: Problems<()>,
     /// Whether the data disk has enough free space.
@@ -41,7 +45,7 @@ impl Condition {
         Self {
             state,
             is_leaving: false.into(),
-            old_log_corruption: OnceLock::new(),
+            old_log_corruption: Arc::default(),
             repair_obstacle: Problems::default(),
             room: Mutex::default(),
             installing: tokio::sync::Mutex::default(),
@@ -53,18 +57,20 @@ impl Condition {
     /// If both parts are corrupt, returns the state's corruption, because the replica keeps its vote during that
     /// repair.
     pub(crate) fn corruption(&self) -> Option<(Part, Fault)> {
-        let of_state = self.state.old_corruption().map(|fault| (Part::State, fault));
-        of_state.or_else(|| Some((Part::Log, self.old_log_corruption.get()?.clone())))
+        [Part::State, Part::Log].into_iter().find_map(|part| Some((part, self.corruption_in(part).get()?)))
+    }
+
+    /// Where the known corruption of one part is kept.
+    pub(crate) fn corruption_in(&self, part: Part) -> Arc<KnownCorruption> {
+        match part {
+            Part::Log => Arc::clone(&self.old_log_corruption),
+            Part::State => self.state.known_corruption(),
+        }
     }
 
     /// Whether this replica cannot read some of its old data.
     pub(crate) fn is_corrupt(&self) -> bool {
         self.corruption().is_some()
-    }
-
-    /// Whether the disk has kept apply or a query waiting for longer than `limit`, without any progress.
-    pub(crate) fn hangs_for(&self, limit: Duration) -> bool {
-        self.state.hung_for() > limit
     }
 
     /// Whether the data disk is low on space.

@@ -4,6 +4,7 @@
 mod corruption;
 mod lost;
 mod newer;
+mod reading;
 mod several;
 mod table;
 mod writing;

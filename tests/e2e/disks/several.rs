@@ -8,8 +8,8 @@ use bazaar_order_raft::state_machine::{snapshot::current_generation, store::Stat
 use bazaar_protocol::ErrorKind;
 
 use super::{
-    SMALL_SNAPSHOTS, check_the_rest, checkpoint, corrupt_old_orders, flip, largest, purged, repaired, stop_and_compact,
-    trade,
+    SMALL_SNAPSHOTS, check_the_rest, checkpoint, corrupt_old_orders, flip, largest, orders_table, purged, repaired,
+    stop_and_compact, trade,
 };
 
 /// Returns a cluster in which these replicas detected a corrupt order while replica 3 was leader. The order is in no
@@ -55,7 +55,7 @@ async fn corrupt_orders_of_the_leader_and_a_follower_are_replaced_without_a_chan
 }
 
 #[tokio::test]
-async fn without_an_intact_state_no_repair_begins_and_trades_go_on() -> Result<()> {
+async fn without_an_intact_state_no_repair_begins_and_trades_go_on_until_the_corruption_passes() -> Result<()> {
     let cluster = with_corrupt_orders(&REPLICAS).await?;
     for id in REPLICAS {
         let waits = format!(
@@ -66,7 +66,11 @@ async fn without_an_intact_state_no_repair_begins_and_trades_go_on() -> Result<(
     let (status, order) = cluster.trade("new", "S1", "buy", 1).await?;
     ensure!(status == 200, "{order}");
     ensure!(REPLICAS.iter().all(|id| !cluster.data(Name::Replica(*id)).join("corrupt-1").exists()));
-    Ok(())
+    // The disks return the right bytes again.
+    for id in REPLICAS {
+        flip(&orders_table(&cluster.data(Name::Replica(id)).join("state"))?, |bytes| bytes / 4)?;
+    }
+    cluster.wait_status("Healthy").await.map(drop)
 }
 
 /// Kills all replicas, and starts them with states that cannot be opened.

@@ -8,6 +8,8 @@
  *   fail       While it exists, every sync fails with EIO and adds a line "FILE failed". Like Linux, the test then treats
  *              the data as lost: a later sync does not write it.
  *   slow       While it exists, every sync takes that many milliseconds longer and adds a line "FILE slow".
+ *   reads      A letter and a text with a zero byte at its end. Reads of the files whose paths contain the text fail with
+ *              EIO while the letter is 'f', and wait while it is 'h'. It is mapped, so that other reads cost no system call.
  *   nolinks    While it exists, hard links fail with EPERM.
  *   nothreads  While it exists, new threads fail with EAGAIN.
  *   clock      Two 8-byte integers: nanoseconds to add to the wall clock, and how often the shifted clock was read. */
@@ -28,6 +30,8 @@
 #include <unistd.h>
 
 typedef int sync_function(int);
+typedef ssize_t read_function(int, void *, size_t);
+typedef ssize_t pread_function(int, void *, size_t, off64_t);
 typedef int clock_function(clockid_t, struct timespec *);
 typedef int link_function(int, const char *, int, const char *, int);
 typedef int thread_function(pthread_t *, const pthread_attr_t *, void *(*)(void *), void *);
@@ -36,6 +40,7 @@ static sync_function *real_fsync, *real_fdatasync;
 static clock_function *real_clock_gettime;
 static const char *data, *directory;
 static volatile int64_t *wall_clock;
+static volatile char *read_fault;
 static int synced = -1;
 
 static int control_file(const char *name, int flags) {
@@ -51,6 +56,15 @@ static const char *setting(const char *name) {
     return value ? strdup(value) : NULL;
 }
 
+/* Returns NULL if the control file does not exist. */
+static void *mapped_control_file(const char *name) {
+    int file = control_file(name, O_RDWR);
+    if (file < 0) return NULL;
+    void *page = mmap(0, 4096, PROT_READ | PROT_WRITE, MAP_SHARED, file, 0);
+    close(file);
+    return page == MAP_FAILED ? NULL : page;
+}
+
 __attribute__((constructor)) static void begin(void) {
     real_fsync = (sync_function *)dlsym(RTLD_NEXT, "fsync");
     real_fdatasync = (sync_function *)dlsym(RTLD_NEXT, "fdatasync");
@@ -58,21 +72,19 @@ __attribute__((constructor)) static void begin(void) {
     data = setting("SHIM_DATA");
     directory = setting("SHIM_DIRECTORY");
     synced = control_file("synced", O_WRONLY | O_APPEND | O_CREAT);
-    int file = control_file("clock", O_RDWR);
-    if (file < 0) return;
-    void *page = mmap(0, 2 * sizeof *wall_clock, PROT_READ | PROT_WRITE, MAP_SHARED, file, 0);
-    if (page != MAP_FAILED) wall_clock = page;
-    close(file);
+    wall_clock = mapped_control_file("clock");
+    read_fault = mapped_control_file("reads");
 }
 
-static int is_watched(int file) {
+/* Whether the file is in the watched directory, and its path there contains the text. */
+static int is_watched(int file, const char *text) {
     char link[64], path[4096];
     if (!data) return 0;
     snprintf(link, sizeof link, "/proc/self/fd/%d", file);
     ssize_t length = readlink(link, path, sizeof path - 1);
     if (length < 0) return 0;
     path[length] = 0;
-    return strncmp(path, data, strlen(data)) == 0;
+    return strncmp(path, data, strlen(data)) == 0 && strstr(path + strlen(data), text);
 }
 
 static int is_on(const char *name) {
@@ -126,7 +138,7 @@ static int directory_line(int file, const char *self, char *line, int room) {
 }
 
 static int watched_sync(int file, sync_function *real) {
-    if (!is_watched(file)) return real(file);
+    if (!is_watched(file, "")) return real(file);
     static __thread char line[65536];
     char self[64];
     /* Read before the sync, which need not cover what is written meanwhile. */
@@ -151,6 +163,28 @@ static int watched_sync(int file, sync_function *real) {
 int fsync(int file) { return watched_sync(file, real_fsync); }
 
 int fdatasync(int file) { return watched_sync(file, real_fdatasync); }
+
+static int read_fails(int file) {
+    if (!read_fault || !*read_fault || !is_watched(file, (const char *)read_fault + 1)) return 0;
+    while (*read_fault == 'h') usleep(5000);
+    if (*read_fault != 'f') return 0;
+    errno = EIO;
+    return 1;
+}
+
+ssize_t read(int file, void *bytes, size_t length) {
+    static read_function *real;
+    if (!real) real = (read_function *)dlsym(RTLD_NEXT, "read");
+    return read_fails(file) ? -1 : real(file, bytes, length);
+}
+
+ssize_t pread64(int file, void *bytes, size_t length, off64_t offset) {
+    static pread_function *real;
+    if (!real) real = (pread_function *)dlsym(RTLD_NEXT, "pread64");
+    return read_fails(file) ? -1 : real(file, bytes, length, offset);
+}
+
+ssize_t pread(int file, void *bytes, size_t length, off_t offset) { return pread64(file, bytes, length, offset); }
 
 int linkat(int from_at, const char *from, int to_at, const char *to, int flags) {
     if (is_on("nolinks")) {

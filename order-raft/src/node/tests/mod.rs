@@ -134,6 +134,7 @@ struct Follower {
     address: SocketAddr,
     responds_to: watch::Sender<RespondsTo>,
     condition: Arc<Condition>,
+    peers: Arc<Peers>,
 }
 
 impl Follower {
@@ -147,9 +148,10 @@ impl Follower {
         let address = listener.local_addr().unwrap();
         let responds_to = watch::Sender::new(RespondsTo::All);
         let condition = Arc::new(Condition::new(Arc::clone(empty)));
+        let peers = Peers::new(id, CLUSTER.parse().unwrap(), config, Clock::start());
         let server = PeerServerConfig {
             raft: FakeRaft(responds_to.clone()),
-            peers: Peers::new(id, CLUSTER.parse().unwrap(), config, Clock::start()),
+            peers: Arc::clone(&peers),
             condition: Arc::clone(&condition),
             on_offer: Box::new(|_| {}),
             on_forgotten: Box::new(|_| {}),
@@ -157,7 +159,7 @@ impl Follower {
             on_event: Arc::new(|_, _| {}),
         };
         tokio::spawn(serve_peers(listener.into(), server, CancellationToken::new()));
-        Self { id, address, responds_to, condition }
+        Self { id, address, responds_to, condition, peers }
     }
 
     fn respond_to(&self, responds_to: RespondsTo) {

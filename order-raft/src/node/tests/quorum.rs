@@ -2,7 +2,9 @@
 
 use std::pin::pin;
 
-use bazaar_protocol::{MonotonicTime, api::MemberChange, internal::RejoinRequest, query::OrderByNumber};
+use bazaar_protocol::{
+    MonotonicTime, api::MemberChange, internal::RejoinRequest, query::OrderByNumber, status::events::EventDetails,
+};
 use bazaar_runtime::{
     CallError,
     link::Dialer,
@@ -13,9 +15,12 @@ use futures::poll;
 use super::*;
 use crate::{
     jobs::leases::shorten_wait,
-    leadership::{transfer::LAG_ENTRIES_MAX, view::PROMOTE_LAG_ENTRIES_MAX},
+    leadership::{stalls::READ_WAIT_MAX, transfer::LAG_ENTRIES_MAX, view::PROMOTE_LAG_ENTRIES_MAX},
     network::messages::{LinkKind, PeerHello, PeerStatus},
-    raft::types::StoredMembership,
+    raft::{
+        types::StoredMembership,
+        waits::{DiskWaits, tests::hang},
+    },
 };
 
 pub(super) fn conflict(text: impl Into<String>) -> ApiError {
@@ -351,14 +356,33 @@ async fn a_leader_that_gets_too_little_cpu_time_reports_it() {
 }
 
 #[tokio::test]
-async fn a_leader_whose_disk_hangs_resigns() {
-    let cluster = Cluster::start(2).await;
-    let limit = cluster.replica.view.peers.leader_silence_max;
-    assert!(!cluster.replica.condition.hangs_for(limit));
-    crate::state_machine::tests::cold::hang(&cluster.state, 2 * limit);
-    let has_resigned =
-        || cluster.replica.events.all().iter().any(|event| event.what.contains("its disk is not responding"));
-    wait_until("the leader resigns", has_resigned).await;
+async fn a_leader_whose_reads_hang_says_so_and_resigns_for_a_follower_whose_disk_works() {
+    type Waits = fn(&Replica) -> &DiskWaits;
+    type FollowerWait = fn(&Peers) -> &Mutex<Duration>;
+    let cases: [(Waits, FollowerWait); 2] =
+        [(|own| &own.state.waits, |peer| &peer.read_wait), (|own| &own.log.waits, |peer| &peer.unsynced_for)];
+    for (waits, follower_wait) in cases {
+        let cluster = Cluster::start(2).await;
+        let replica = &cluster.replica;
+        // Without its disk's stall, this follower would be chosen for its higher id.
+        let stalled = &cluster.followers[1];
+        *follower_wait(&stalled.peers).lock() = 2 * READ_WAIT_MAX;
+        let status = || replica.view.peers.get(stalled.id).status();
+        wait_until("the leader knows", || status().is_some_and(|status| status.disk_wait() > READ_WAIT_MAX)).await;
+        assert!(!status().unwrap().is_corrupt);
+
+        let _hung = hang(waits(replica));
+        let successor = || {
+            replica.events.all().into_iter().find_map(|event| match event.details {
+                EventDetails::Transferring { to, reason } => Some((to, reason)),
+                _ => None,
+            })
+        };
+        wait_until("the leader resigns", || successor().is_some()).await;
+        assert_eq!(successor(), Some((1, "its disk is not responding".into())));
+        let problems = replica.health().problems;
+        assert!(problems.iter().any(|it| it.problem == "replica 9's disk is not completing reads"), "{problems:?}");
+    }
 }
 
 /// The alert for a lagging follower needs this value most when the follower has been behind for long.

@@ -41,7 +41,7 @@ const CHECKSUM_BYTES: usize = 4;
 /// How often a changed mark is synced.
 const SYNC_EVERY: Duration = Duration::from_millis(100);
 /// How often an unchanged mark is written and synced. This detects a disk that hangs while the cluster is idle.
-const IDLE_SYNC_EVERY: Duration = Duration::from_secs(1);
+pub(crate) const IDLE_SYNC_EVERY: Duration = Duration::from_secs(1);
 
 /// How far the log has been synced. A replica whose log is missing this vote or this entry must not vote.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -112,7 +112,7 @@ async fn a_stalled_write_holds_up_apply_and_queries_but_neither_the_thread_nor_a
     let mut reading = pin!(state.read_all(vec![OrderByNumber(100).into()]));
     assert!(futures::poll!(&mut reading).is_pending() && futures::poll!(&mut applying).is_pending());
     assert_eq!(state.stock(&name("A")).unwrap().on_hand, 0);
-    wait_until("the stall is watched", || !db.waits.since.lock().is_empty()).await;
+    wait_until("the stall is watched", || !state.waits.longest().is_zero()).await;
     stall_at("99");
     in_time(applying).await.unwrap();
     assert!(OrderByNumber(100).decode_output(&in_time(reading).await.unwrap()[0].0).unwrap().is_some());
@@ -149,9 +149,4 @@ fn a_checkpoint_that_cannot_be_opened_is_neither_verified_nor_corrupt() {
     let file = directory.path().join("a file");
     fs::write(&file, "").unwrap();
     assert_eq!(StateDb::verify(&file).unwrap_err().kind, FaultKind::Io);
-}
-
-/// Makes a read of this state look as if it had been waiting for the disk for `time`.
-pub(crate) fn hang(state: &ReplicatedState, time: Duration) {
-    state.current_db().waits.since.lock().push(std::time::Instant::now() - time);
 }

@@ -237,7 +237,8 @@ fn verify_detects_a_corrupt_checkpoint() {
     assert!(corruption.message.contains("is corrupt") && corruption.is_untrusted(), "{corruption}");
     // The state shares that file, so a new checkpoint would be no better.
     assert_eq!(state.check_checkpoint(&path).unwrap_err(), corruption);
-    assert_eq!((state.old_corruption(), state.fault(), path.exists()), (Some(corruption), None, true));
+    assert!(state.old_corruption().unwrap().message.contains("checksum mismatch"));
+    assert_eq!((state.fault(), path.exists()), (None, true));
     std::fs::remove_dir_all(&path).unwrap();
     StateDb::verify(&path).unwrap();
 }

@@ -164,6 +164,7 @@ fn responses() -> Vec<Frame<Extensible<PeerStatus>>> {
         is_receiving: true,
         leads_term: None,
         lost_leader: Some(LostLeader { vote: vote(), last_log_id: Some(log_id(2, 7)) }),
+        read_wait: Duration::from_millis(3),
     };
     vec![
         appended(Ok(Some(log_id(2, 9)))),

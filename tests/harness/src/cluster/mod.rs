@@ -1,5 +1,6 @@
 //! A cluster of real processes: three replicas, the catalog and one or more frontends.
 
+pub mod cold;
 mod databases;
 mod members;
 mod requests;

@@ -322,7 +322,7 @@ async fn corruption_at_any_synced_byte_is_detected_and_leaves_the_file_as_it_is(
             for bytes in [&flipped, &intact[..position], &padded(&flipped), &padded(&intact[..position])] {
                 std::fs::write(&file, bytes).unwrap();
                 let error = LogStore::open(&path(&directory), |_| {}).unwrap_err();
-                let Fault { kind, message } = Fault::within(&error).unwrap();
+                let Fault { kind, message, .. } = Fault::within(&error).unwrap();
                 let reasons = ["was synced", "Corruption", "has a record of an invalid type"];
                 let has_reason = reasons.iter().any(|reason| message.contains(reason));
                 assert!(kind == crate::raft::fault::FaultKind::Corrupt && has_reason, "byte {position}: {error}");

@@ -1,0 +1,33 @@
+//! A disk whose reads fail or hang never leaves the cluster worse off than doing nothing. `tests/e2e/disks` has more.
+
+use anyhow::{Result, ensure};
+use bazaar_harness::{Cluster, cluster::REPLICAS, faults::shim::Reads};
+
+#[tokio::test]
+#[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "needs Linux with glibc")]
+async fn replicas_that_all_fail_to_apply_an_entry_resume_when_their_disks_do() -> Result<()> {
+    let cluster = Cluster::start_cold().await?;
+    cluster.set_reads(&REPLICAS, Reads::Fail(".sst"))?;
+    // This trade may get no response.
+    let _retry = cluster.start_bazaar("retry", &["buy", "S1", "1", "--key", "old-700"])?;
+    cluster.wait_status("cannot read its disk and does not vote").await?;
+    cluster.set_reads(&REPLICAS, Reads::Work)?;
+    cluster.wait_healthy_without_repair().await?;
+    let (_, order) = cluster.trade("old-700", "S1", "buy", 1).await?;
+    ensure!(order["data"]["number"] == 700, "{order}");
+    Ok(())
+}
+
+#[tokio::test]
+#[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "needs Linux with glibc")]
+async fn a_leader_whose_scan_hangs_is_replaced_and_the_status_names_its_disk() -> Result<()> {
+    let cluster = Cluster::start_cold().await?;
+    let leader = cluster.leader().await?;
+    cluster.set_reads(&[leader], Reads::Hang(".sst"))?;
+    let (status, page) = cluster.get(&format!("{}/orders?after=700&limit=100", cluster.url())).await?;
+    ensure!(status == 200 && page["data"][0]["number"] == 701, "{page}");
+    ensure!(cluster.leader().await? != leader);
+    cluster.wait_status(&format!("replica {leader}'s disk is not completing reads")).await?;
+    cluster.set_reads(&[leader], Reads::Work)?;
+    cluster.wait_healthy_without_repair().await
+}
