@@ -109,4 +109,5 @@ spec:
       spec:
         accessModes: [ReadWriteOnce]
         resources:
-          requests: { storage: 20Gi }
+          # Some providers tie a volume's speed to its size. See "Disks" in docs/guides/deploy.md before you ask for less.
+          requests: { storage: 128Gi }
