@@ -39,6 +39,10 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3_600);
 /// The delay before retrying a replica that refused, while another replica has yet to respond.
 const ASK_AGAIN_AFTER: Duration = Duration::from_secs(5);
 
+/// Held while the draft is written or deleted. A thread that writes it carries on if its repair is cancelled, and must not
+/// complete a draft of which a part has been deleted.
+static DRAFT: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+
 /// A corrupt replica's request for another replica's state, with the conditions that this state must meet.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct StateRequest {
@@ -105,6 +109,7 @@ pub(crate) async fn obtain(
 /// includes every entry that `log` has purged. Without one, an empty state will do if the log still starts at index 0.
 /// Returns whether there is a replacement now. Blocks.
 pub(crate) fn rebuild(data: &Path, log: LogBounds) -> Result<bool> {
+    let _draft = DRAFT.blocking_lock();
     let draft = SnapshotDir { path: data.join(DRAFT_DIRECTORY) };
     for checkpoint in stored_checkpoints(data).iter().rev() {
         let reaches = StateDb::position_in(checkpoint).is_ok_and(|found| found.last_applied >= log.purged);
@@ -126,6 +131,7 @@ pub(crate) fn rebuild(data: &Path, log: LogBounds) -> Result<bool> {
 
 /// Deletes the replacement, complete or not.
 pub(crate) async fn discard(data: &Path) -> Result<()> {
+    let _draft = DRAFT.lock().await;
     for directory in [REPLACEMENT_DIRECTORY, DRAFT_DIRECTORY]
         .map(|name| data.join(name))
         .into_iter()
@@ -162,6 +168,7 @@ async fn receive(response: reqwest::Response, data: &Path, request: &StateReques
 /// Unpacks a received state into the draft directory, and verifies it. If it meets `request`, it becomes the
 /// replacement. Blocks.
 fn unpack(archive: impl Read, data: &Path, request: &StateRequest) -> Result<()> {
+    let _draft = DRAFT.blocking_lock();
     let draft = SnapshotDir { path: data.join(DRAFT_DIRECTORY) };
     fs::create_dir(&draft.path).with_context(|| format!("cannot create {}", draft.path.display()))?;
     let manifest = read_archive(archive, |file| draft.create(file))?.manifest;

@@ -152,10 +152,11 @@ pub(crate) async fn retry_failed_reads(condition: Arc<Condition>) {
     loop {
         ticks.tick().await;
         for known in [Part::State, Part::Log].map(|part| condition.corruption_in(part)) {
-            if let Some(fault) = known.get()
-                && fault.is_readable_again().await
-            {
-                known.end(&fault);
+            match known.get() {
+                Some(fault) if fault.is_readable_again().await => known.end(&fault),
+                // A bad sector can keep the disk busy for seconds, so the pause starts after the attempt.
+                Some(_) => sleep(RETRY_PAUSE).await,
+                None => {}
             }
         }
     }

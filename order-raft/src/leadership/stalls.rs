@@ -26,6 +26,9 @@ pub(crate) const READ_WAIT_MAX: Duration = Duration::from_secs(3);
 const STALL_MIN: Duration = Duration::from_secs(1);
 /// A replica's stall is forgotten when neither its disk nor the leader's has stalled for this long.
 const FORGET_AFTER: Duration = Duration::from_secs(5);
+/// A leader whose disk has hung is not preferred again for this long. As a follower it reads too little to show whether
+/// its disk has recovered, and each attempt would hold up reads again.
+const AVOID_FOR: Duration = Duration::from_secs(600);
 
 /// What a replica has recently seen of the voters' disks. It is kept across terms.
 #[derive(Debug, Default)]
@@ -33,22 +36,30 @@ pub(crate) struct Stalls {
     /// For how long each disk is keeping something waiting now.
     waits: BTreeMap<RaftId, Duration>,
     recent: BTreeMap<RaftId, Stall>,
+    avoided_until: BTreeMap<RaftId, Instant>,
 }
 
 #[derive(Debug)]
 struct Stall {
     longest: Duration,
     forget_at: Instant,
+    /// Whether the replica was the leader during a part of it.
+    has_led: bool,
 }
 
 impl Stalls {
     /// Records the current `waits` of the voters, including this replica. Call it several times a second, in every role.
     pub(crate) fn observe(&mut self, waits: BTreeMap<RaftId, Duration>, leader: Option<RaftId>, now: Instant) {
         self.recent.retain(|_, stall| now < stall.forget_at);
+        self.avoided_until.retain(|_, until| now < *until);
         let forget_at = now + FORGET_AFTER;
         for (&id, &wait) in waits.iter().filter(|(_, wait)| **wait >= STALL_MIN) {
             let longest = self.longest(id).max(wait);
-            self.recent.insert(id, Stall { longest, forget_at });
+            let has_led = Some(id) == leader || self.recent.get(&id).is_some_and(|stall| stall.has_led);
+            self.recent.insert(id, Stall { longest, forget_at, has_led });
+            if has_led && longest > READ_WAIT_MAX {
+                self.avoided_until.insert(id, now + AVOID_FOR);
+            }
             // A former leader stops waiting because nobody reads from it. While its successor stalls too, that does not
             // show that its disk has recovered.
             if Some(id) == leader {
@@ -66,7 +77,7 @@ impl Stalls {
 
     /// Whether the disk of `id` has hung recently. A transfer that is merely preferred would soon be undone.
     pub(crate) fn has_hung(&self, id: RaftId) -> bool {
-        self.longest(id) > READ_WAIT_MAX
+        self.longest(id) > READ_WAIT_MAX || self.avoided_until.contains_key(&id)
     }
 
     fn longest(&self, id: RaftId) -> Duration {
@@ -144,19 +155,26 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_follower_is_no_successor_and_a_hang_is_remembered_for_a_while() {
+    fn a_silent_follower_is_no_successor() {
         let [leader, follower] = [3, 2].map(RaftId::initial);
+        let mut stalls = Stalls::default();
+        stalls.observe([(leader, 2 * READ_WAIT_MAX)].into(), Some(leader), Instant::now());
+        assert!(!stalls.would_do_better(follower, leader));
+    }
+
+    #[test]
+    fn a_hang_is_held_against_a_leader_for_long_and_against_a_follower_briefly() {
+        let [leader, follower, successor] = [3, 2, 1].map(RaftId::initial);
         let start = Instant::now();
         let mut stalls = Stalls::default();
-        stalls.observe([(leader, 2 * READ_WAIT_MAX)].into(), Some(leader), start);
-        assert!(!stalls.would_do_better(follower, leader));
-        for (after, has_hung) in [(FORGET_AFTER / 2, true), (FORGET_AFTER, false)] {
-            stalls.observe(
-                [(leader, Duration::ZERO), (follower, Duration::ZERO)].into(),
-                Some(follower),
-                start + after,
-            );
-            assert_eq!(stalls.has_hung(leader), has_hung);
-        }
+        let mut observe = |after, wait, leads| {
+            stalls.observe([(leader, wait), (follower, wait)].into(), Some(leads), start + after);
+            [leader, follower].map(|id| stalls.has_hung(id))
+        };
+        assert_eq!(observe(Duration::ZERO, READ_WAIT_MAX, leader), [false, false]);
+        // The report that it has hung arrives after its resignation.
+        assert_eq!(observe(Duration::ZERO, 2 * READ_WAIT_MAX, successor), [true, true]);
+        assert_eq!(observe(FORGET_AFTER, Duration::ZERO, successor), [true, false]);
+        assert_eq!(observe(AVOID_FOR, Duration::ZERO, successor), [false, false]);
     }
 }

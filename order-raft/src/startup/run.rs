@@ -347,6 +347,17 @@ fn check_state_reaches_log(state: &ReplicatedState, log: &LogStore, data: &Path)
 mod tests {
     use super::*;
 
+    /// The startup checks would not find the bad block, and the replica would restart each time that it reached it.
+    #[tokio::test]
+    async fn the_failed_read_before_a_restart_keeps_its_part_from_opening_once() {
+        let data = tempfile::tempdir().unwrap();
+        let fault = Fault::unreadable("1.sst".as_ref(), "EIO");
+        let mut failed_read = Some((Part::State, fault.clone()));
+        for (part, expected) in [(Part::Log, Ok(())), (Part::State, Err(fault)), (Part::State, Ok(()))] {
+            assert_eq!(unless_corrupt(data.path(), part, &mut failed_read, async { Ok(()) }).await.unwrap(), expected);
+        }
+    }
+
     #[tokio::test]
     async fn the_identity_names_a_log_only_after_that_log_has_its_owner() {
         let directory = tempfile::tempdir().unwrap();

@@ -1,6 +1,9 @@
 //! Reads that fail. Whatever a restart would cure, waiting cures too, and a block that stays unreadable is repaired.
 
-use std::fs;
+use std::{
+    fs,
+    time::{Duration, Instant},
+};
 
 use anyhow::{Result, ensure};
 use bazaar_harness::{
@@ -11,6 +14,15 @@ use bazaar_harness::{
 use bazaar_protocol::ErrorKind;
 
 use super::{largest, orders_table, repaired, trade};
+
+/// A repair never starts sooner after a read has failed, however fast the machine is.
+const BAD_BLOCK_AFTER: Duration = Duration::from_secs(10);
+
+/// Replaces a file with one whose reads fail with EIO in any process, because none has memory at address 0.
+fn make_unreadable(file: &std::path::Path) -> Result<()> {
+    fs::remove_file(file)?;
+    Ok(std::os::unix::fs::symlink("/proc/self/mem", file)?)
+}
 
 /// Makes the file with the old orders unreadable on replica `id`, in each directory whose path ends with `directory`.
 fn fail_old_orders(cluster: &Cluster, id: u64, directory: &str) -> Result<()> {
@@ -99,12 +111,14 @@ async fn files_that_come_back_are_used_without_a_restart() -> Result<()> {
 #[tokio::test]
 async fn a_block_that_stays_unreadable_is_repaired() -> Result<()> {
     let cluster = Cluster::start_cold().await?;
+    let failing_since = Instant::now();
     fail_old_orders(&cluster, 1, "generation-1")?;
     cluster.get(&format!("{}/admin/audit", cluster.admin_url(1))).await?;
     cluster.wait_status("replica 1 cannot read some of its data from its disk").await?;
     // The new state gets the same directory, and may have a file of that name.
     let moved = cluster.data(Name::Replica(1)).join("corrupt-1/CORRUPT");
     bazaar_harness::wait_until("the state is set aside", || async { moved.exists().then_some(()) }).await?;
+    ensure!(failing_since.elapsed() >= BAD_BLOCK_AFTER, "a brief outage would cost a repair");
     cluster.set_reads(&[1], Reads::Work)?;
     let reason = repaired(&cluster, 1, 1).await?;
     ensure!(reason.contains("While pread"), "{reason}");
@@ -113,14 +127,25 @@ async fn a_block_that_stays_unreadable_is_repaired() -> Result<()> {
 }
 
 #[tokio::test]
+async fn a_log_that_stays_unreadable_at_the_start_is_replaced() -> Result<()> {
+    let mut cluster = Cluster::start_cold().await?;
+    let name = Name::Replica(1);
+    cluster.kill(name);
+    make_unreadable(&cluster.data(name).join("synced"))?;
+    let failing_since = Instant::now();
+    cluster.launch(name, false)?;
+    repaired(&cluster, 1, 1).await?;
+    ensure!(failing_since.elapsed() >= BAD_BLOCK_AFTER, "a brief outage would cost the replica its vote");
+    cluster.check(None).await.map(drop)
+}
+
+#[tokio::test]
 async fn a_recovery_writes_nothing_into_a_source_that_it_cannot_read() -> Result<()> {
     let mut cluster = Cluster::start_cold().await?;
     cluster.kill_all()?;
     let [broken, intact] = [1, 2].map(|id| cluster.data(Name::Replica(id)));
     let manifest = largest(&broken.join("state"), "MANIFEST", "")?;
-    fs::remove_file(&manifest)?;
-    // Reading this fails with EIO, because no process has memory at address 0.
-    std::os::unix::fs::symlink("/proc/self/mem", &manifest)?;
+    make_unreadable(&manifest)?;
     // The time of a directory also shows a file that was created and deleted.
     let times = || -> Result<Vec<_>> {
         let directories = files(&broken)?.into_iter().filter_map(|file| Some(file.parent()?.to_owned()));

@@ -166,7 +166,7 @@ impl SyncMarkFile {
     /// `is_last` says that the log is being closed. Otherwise the background thread syncs it.
     pub(super) fn write(&self, mark: SyncMark, is_last: bool) -> io::Result<()> {
         let mut written = self.shared.written.lock();
-        self.shared.file.write_all_at(&mark.encode(), 0)?;
+        self.shared.overwrite(mark)?;
         let before = std::mem::replace(&mut *written, mark);
         drop(written);
         // A lower mark precedes a truncation, so it must be durable first. If only the truncation survived a power
@@ -184,6 +184,12 @@ impl SyncMarkFile {
 }
 
 impl MarkFile {
+    /// Writes `mark` without syncing it.
+    fn overwrite(&self, mark: SyncMark) -> io::Result<()> {
+        let written = self.file.write_all_at(&mark.encode(), 0);
+        Ok(written.map_err(|error| Fault::of_access(&self.log.with_file_name(SYNC_MARK_FILE), error))?)
+    }
+
     /// The background thread's main loop. It lets `files` look after the write-ahead files. It syncs the mark if the mark
     /// differs from `synced`, the last synced one, or if the last sync was a second ago. It exits when the sender of
     /// `dropped` is dropped.
@@ -205,7 +211,7 @@ impl MarkFile {
                 }
                 // The mark is unchanged, and this sync only tests whether the disk works. Write the same bytes again,
                 // because otherwise the sync would not reach the disk.
-                self.file.write_all_at(&written.encode(), 0).map_err(failed)?;
+                self.overwrite(*written).map_err(failed)?;
             }
             synced = *written;
             drop(written);
@@ -223,6 +229,23 @@ impl MarkFile {
 mod tests {
     use super::*;
     use crate::raft::log_store::test_entries::log_id;
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn a_write_that_cannot_read_its_page_is_a_failed_read() {
+        // Any access to address 0 fails with EIO.
+        let file = File::options().write(true).open("/proc/self/mem").unwrap();
+        let synced_at = Mutex::new(Instant::now());
+        let mark = MarkFile {
+            file,
+            log: "data/raft".into(),
+            written: Mutex::default(),
+            synced_at,
+            sync_times: Mutex::default(),
+        };
+        let fault = Fault::from(mark.overwrite(SyncMark::default()).unwrap_err());
+        assert_eq!(fault.unreadable.as_deref(), Some(Path::new("data/synced")));
+    }
 
     #[test]
     fn every_flipped_bit_and_every_truncation_of_the_file_is_detected() {

@@ -11,7 +11,10 @@ use super::{
     costs::{buy, operations, prepared, queries},
     *,
 };
-use crate::node::tests::{in_time, wait_until};
+use crate::{
+    node::tests::{in_time, wait_until},
+    raft::waits::tests::{AGES, hang},
+};
 
 /// Runs `work` on a state that has just been opened, so that RocksDB's cache is empty. Returns the result, and how many
 /// blocks this thread has read meanwhile.
@@ -149,4 +152,23 @@ fn a_checkpoint_that_cannot_be_opened_is_neither_verified_nor_corrupt() {
     let file = directory.path().join("a file");
     fs::write(&file, "").unwrap();
     assert_eq!(StateDb::verify(&file).unwrap_err().kind, FaultKind::Io);
+}
+
+/// Otherwise a long scan on a slow disk would look like a read that hangs.
+#[test]
+fn each_row_that_a_query_reads_is_progress() {
+    let (_directory, state) = prepared();
+    let db = state.flush_db().unwrap();
+    let keys = [key("a").stored(), key("b").stored()];
+    let reads: [&dyn Fn() -> bool; 5] = [
+        &|| db.order(1).is_ok(),
+        &|| db.orders_after(0, 1).is_ok(),
+        &|| db.outcomes(&keys).is_ok(),
+        &|| db.rows::<Basket>(&[rows::BASKET], rocksdb::IteratorMode::Start).next().is_some(),
+        &|| db.wait_until_writable().is_ok(),
+    ];
+    for (number, read) in reads.iter().enumerate() {
+        let _hung = hang(&state.waits);
+        assert!(read() && state.waits.longest() < AGES, "{number}");
+    }
 }

@@ -236,6 +236,22 @@ async fn reading_a_corrupt_file_is_fatal_and_the_error_says_what_to_do() {
     assert_eq!(log.append([blank(1, 200)], IOFlushed::noop()).await.unwrap_err().to_string(), error);
 }
 
+#[tokio::test]
+async fn a_read_of_old_entries_is_watched() {
+    let directory = TempDir::new().unwrap();
+    let waits = Arc::new(std::sync::OnceLock::<Arc<DiskWaits>>::new());
+    let (watched, is_watched) = std::sync::mpsc::channel();
+    let of_log = Arc::clone(&waits);
+    // This runs in the middle of the read.
+    let on_fatal = move |_| watched.send(!of_log.get().unwrap().longest().is_zero()).unwrap();
+    let mut log = LogStore::open(&path(&directory), on_fatal).unwrap();
+    waits.set(Arc::clone(&log.waits)).unwrap();
+    append(&mut log, [blank(1, 0)]).await;
+    log.corrupt(0);
+    log.entries(None, 1).unwrap_err();
+    assert_eq!(is_watched.try_recv(), Ok(true));
+}
+
 fn largest_sst(directory: &Path) -> std::path::PathBuf {
     let files = std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
     let tables = files.filter(|path| path.extension().is_some_and(|extension| extension == "sst"));
