@@ -92,11 +92,13 @@ mod tests {
     /// When a read that the replica starts in this millisecond returns.
     type Disks = fn(u64, u64) -> u64;
 
+    /// The second in which the leadership moves, and the new leader.
+    type Move = (u64, u64);
+
     const NEVER: u64 = u64::MAX;
 
-    /// Runs a cluster for two minutes, in which the leader always has a read to do. Returns the seconds in which the
-    /// leadership moves, each with the new leader. The highest id leads first.
-    fn moves(voters: u64, followers_read: bool, returns_at: Disks) -> Vec<(u64, u64)> {
+    /// Runs a cluster for two minutes, in which the leader always has a read to do. The highest id leads first.
+    fn moves(voters: u64, followers_read: bool, returns_at: Disks) -> Vec<Move> {
         let start = Instant::now();
         let ids: Vec<RaftId> = (1..=voters).map(RaftId::initial).collect();
         let mut leader = RaftId::initial(voters);
@@ -122,7 +124,7 @@ mod tests {
 
     #[test]
     fn the_leadership_moves_only_where_it_may_help() {
-        let table: &[(&str, u64, bool, Disks, &[(u64, u64)])] = &[
+        let table: &[(&str, u64, bool, Disks, &[Move])] = &[
             ("all reads take half a second", 3, false, |_, at| at + 500, &[]),
             ("all disks stall for two seconds, again and again", 3, false, |_, at| at + 2_000, &[]),
             ("the leader's reads hang", 3, false, |id, at| if id == 3 { NEVER } else { at }, &[(3, 2)]),

@@ -14,7 +14,7 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use bazaar_harness::{
     Cluster, Name,
-    faults::disk::{copy_directory, files, used_length},
+    faults::disk::{copy_directory, files, is_write_ahead, used_length},
     wait_until,
 };
 use regex::Regex;
@@ -200,6 +200,8 @@ impl Table {
         );
         cluster.check(Some(&self.acknowledged)).await?;
         ensure!(!set_aside.with_file_name("corrupt-2").exists(), "the victim was repaired twice");
+        // The victim has acknowledged every record of that file. Damage that it survives unnoticed has missed them.
+        ensure!(set_aside.exists() || !is_write_ahead(&cell.path), "the damage to the log was not noticed");
         Ok(set_aside.exists())
     }
 }
@@ -248,8 +250,7 @@ async fn run_cells(is_chosen: impl Fn(usize, &Cell) -> bool) -> Result<()> {
 
 #[tokio::test]
 async fn a_replica_with_any_corruption_in_its_newest_log_file_elects_no_stale_leader() -> Result<()> {
-    let is_log = |path: &Path| path.starts_with("raft") && path.extension().is_some_and(|extension| extension == "log");
-    run_cells(|_, cell| is_log(&cell.path) && cell.others == Others::BehindAndLeaderDown).await
+    run_cells(|_, cell| is_write_ahead(&cell.path) && cell.others == Others::BehindAndLeaderDown).await
 }
 
 #[tokio::test]

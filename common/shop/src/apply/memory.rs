@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, HashMap};
 
 use serde::de::DeserializeOwned;
 
-use super::{AppliedState, Applier, Store, StoreError};
+use super::{AppliedState, Applier, NewOrder, Store, StoreError, sorted};
 use crate::{
     Command, Order,
     codec::{self, DecodeError},
+    digest::Digest,
     order::{Decision, StoredOutcome},
     values::StoredKey,
 };
@@ -28,7 +29,8 @@ impl MemoryShop {
         let mut applier = Applier::new(&mut self.state, &self.store);
         let decisions = applier.apply(self.applied, command)?.decisions;
         let changes = applier.changes;
-        self.store.orders.extend(changes.orders.into_iter().map(|order| (order.number, order.record)));
+        self.store.orders.extend(changes.orders);
+        self.store.digests.extend(changes.digests);
         self.store.outcomes.extend(changes.outcomes);
         for (key, record) in changes.rows {
             match record {
@@ -38,12 +40,27 @@ impl MemoryShop {
         }
         Ok(decisions)
     }
+
+    /// A hash of everything that a replica would store, or compare with other processes.
+    pub fn hash(&self) -> [u8; 32] {
+        // No `..`, so that whoever adds a field must decide here. The holds are also among the rows.
+        let AppliedState { stocks, checksum, totals, holds: _, last_basket, other_events, time_peak, version } =
+            &self.state;
+        let MemoryStore { orders, outcomes, digests, rows } = &self.store;
+        let stocks = Vec::from_iter(stocks.range(..));
+        let orders = Vec::from_iter(orders.iter().map(|order| &order.record));
+        let outcomes = Vec::from_iter(sorted(outcomes).map(|(key, outcome)| (key.to_bytes(), outcome)));
+        let state = (stocks, checksum, totals, last_basket, other_events, time_peak, version);
+        blake3::hash(&codec::encode(&(state, orders, outcomes, digests, rows))).into()
+    }
 }
 
 /// The records written by earlier commands.
 #[derive(Debug, Default)]
 pub struct MemoryStore {
-    orders: HashMap<u64, Vec<u8>>,
+    /// All orders, from number 1 on.
+    pub orders: Vec<NewOrder>,
+    digests: Vec<(u64, Digest)>,
     outcomes: HashMap<StoredKey, StoredOutcome>,
     /// The encoded records under the keys of [`super::rows`].
     pub rows: BTreeMap<Vec<u8>, Vec<u8>>,
@@ -57,7 +74,8 @@ impl Store for MemoryStore {
     }
 
     fn order(&self, number: u64) -> Result<Option<Order>, Corrupt> {
-        decoded(self.orders.get(&number))
+        let found = self.orders.binary_search_by_key(&number, |order| order.number);
+        decoded(found.ok().map(|position| &self.orders[position].record))
     }
 
     fn row<T: DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>, Corrupt> {

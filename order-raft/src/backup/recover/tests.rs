@@ -16,8 +16,10 @@ use crate::{
     backup::{manifest::check_content, tests::without_position},
     raft::{
         log_store::{LogOwner, LogStore, test_entries::log_id},
+        records::tests::NEWER_RELEASES,
         types::{LogCommand, Member},
     },
+    state_machine::tests::apply_now,
 };
 
 /// A log of consecutive entries.
@@ -89,7 +91,7 @@ impl Disks {
         }
         let state = ReplicatedState::open(&root).unwrap();
         if let Some(purged) = purged {
-            state.apply(&log.0[..=purged].iter().collect::<Vec<_>>()).unwrap();
+            log.0[..=purged].iter().for_each(|entry| drop(apply_now(&state, entry).unwrap()));
             state.flush_db().unwrap().checkpoint(&root.join("snapshots/checkpoint-1")).unwrap();
             block_on(store.purge(log.0[purged].log_id)).unwrap();
         }
@@ -119,7 +121,7 @@ impl Disks {
         let recovered = self.recover(directories).unwrap();
         let directory = TempDir::new().unwrap();
         let model = ReplicatedState::open(directory.path()).unwrap();
-        model.apply(&expected.0.iter().collect::<Vec<_>>()).unwrap();
+        expected.0.iter().for_each(|entry| drop(apply_now(&model, entry).unwrap()));
         let expected = without_position(&model.flush_db().unwrap());
         assert!(without_position(&self.recovered_state()) == expected, "{recovered:?}");
         recovered
@@ -307,10 +309,13 @@ fn no_corruption_in_one_file_spoils_a_recovery_that_has_an_intact_directory() {
     let disks = Disks::new();
     let log = Log::new().buys(1, 8);
     // The corrupt replica has the newer state, so that it is tried first.
-    let corrupt = disks.purged(1, &log, 6);
+    let (early, late) = log.0.split_at(8);
+    let corrupt = disks.purged(1, &Log(early.to_vec()), 6);
     let intact = disks.purged(2, &log, 3);
-    // Reopening the log moves its entries from the write-ahead log to SST files.
-    drop(LogStore::open(&corrupt.join(LOG_DIRECTORY), |_| {}).unwrap());
+    // Reopening the log moves its entries to SST files, so only the later ones are in the write-ahead log.
+    let mut store = LogStore::open(&corrupt.join(LOG_DIRECTORY), |_| {}).unwrap();
+    block_on(store.append(late.to_vec(), IOFlushed::noop())).unwrap();
+    drop(store);
     fs::remove_dir_all(corrupt.join("snapshots")).unwrap();
     // Creating databases dominates the run time, so compute the expected rows once.
     disks.recovers(&[&intact], &log);
@@ -324,12 +329,35 @@ fn no_corruption_in_one_file_spoils_a_recovery_that_has_an_intact_directory() {
         }
         let mut flipped = bytes.clone();
         flipped[10.min(bytes.len() - 1)] ^= 1;
-        for content in [Some(&flipped[..]), Some(&bytes[..bytes.len() * 3 / 4]), None] {
+        // A write-ahead file ends with padding, whose loss would mean nothing.
+        let used = bytes.iter().rposition(|byte| *byte != 0xff).unwrap_or(0);
+        let is_log = path.starts_with(corrupt.join(LOG_DIRECTORY)) && path.extension().is_some_and(|end| end == "log");
+        for content in [Some(&flipped[..]), Some(&bytes[..used * 3 / 4]), None] {
             println!("{}: {:?} of {} bytes", path.display(), content.map(<[u8]>::len), bytes.len());
             content.map_or_else(|| fs::remove_file(&path), |content| fs::write(&path, content)).unwrap();
             let recovered = disks.recover(&[&corrupt, &intact]).unwrap();
             assert!(without_position(&disks.recovered_state()) == expected, "{recovered:?}");
+            let is_noticed = recovered.sources.iter().any(|source| source.corruption.is_some());
+            assert!(is_noticed || !is_log, "{recovered:?}");
         }
         fs::write(path, bytes).unwrap();
+    }
+}
+
+/// Skipping such data like corrupt data would silently lose its orders, and a repair would replace it.
+#[test]
+fn what_a_newer_release_has_written_is_neither_skipped_nor_corrupt() {
+    let disks = Disks::new();
+    let log = Log::new().buys(1, 2);
+    let intact = disks.purged(2, &log, 2);
+    for upgrade in NEWER_RELEASES {
+        for database in [LOG_DIRECTORY, "state/generation-1"] {
+            let newer = disks.purged(1, &log, 3);
+            upgrade(&newer.join(database));
+            disks.refuses(&[&intact, &newer], "a newer release has written this");
+            let opened = LogStore::open(&newer.join(LOG_DIRECTORY), |_| {}).and_then(|_| ReplicatedState::open(&newer));
+            let fault = Fault::within(&opened.unwrap_err()).unwrap();
+            assert!(fault.is_incompatible(), "{fault}");
+        }
     }
 }

@@ -231,7 +231,7 @@ async fn a_confirmation_does_not_count_for_another_entry_at_its_index() {
     catalog.confirm_announcement(&announcement).await;
     let mut entry = cluster.replica.log.entries(Some(start), 1).unwrap().remove(0);
     entry.log_id.leader_id.term += 1;
-    cluster.state.apply(&[&entry]).unwrap();
+    cluster.state.apply_next(&entry).await.unwrap();
     catalog.next_batch().await;
     assert_eq!(cluster.node.gate.released(), start);
 }

@@ -6,6 +6,7 @@ use bazaar_protocol::{
     status::events::EventDetails,
 };
 use bazaar_runtime::CallError;
+use bazaar_shop::version::NEWEST;
 use serde_json::Value;
 
 use super::{
@@ -160,4 +161,31 @@ async fn a_leader_that_cannot_finish_an_earlier_membership_change_still_notices_
     wait_until("the leader appends the second step", || !is_joint()).await;
     let has_noticed = || events.all()[earlier..].iter().any(|event| event.details == EventDetails::QuorumLost);
     wait_until("the leader notices that nothing commits", has_noticed).await;
+}
+
+#[tokio::test]
+async fn an_upgrade_is_final_only_if_every_member_and_client_is_known_to_run_the_new_release() {
+    let cluster = Cluster::start(2).await;
+    let finalize = || cluster.replica.members.change_members(MemberChange::Finalize {});
+    let refusal = async || finalize().await.unwrap_err().message;
+    let view = &cluster.node.view;
+    wait_until("the followers have reported", || view.others().all(|id| view.peers.get(id).status().is_some())).await;
+    let applied = cluster.state.applied_index();
+    finalize().await.unwrap();
+
+    let connect = |name: &str, version| {
+        let client = Arc::new((name.to_owned(), version));
+        cluster.node.client_versions.lock().push(Arc::downgrade(&client));
+        client
+    };
+    let _clients = [connect("frontend", NEWEST + 1), connect("catalog", NEWEST)];
+    drop(connect("a frontend that has gone", NEWEST));
+    let silent = Member { peers: "127.0.0.1:1".into(), ..Member::default() };
+    in_time(view.raft.add_learner(RaftId::initial(4), silent, false)).await.unwrap();
+    let message = refusal().await;
+    for obstacle in ["catalog runs an older release", "replica 4 does not respond", "replica 9 runs an older release"] {
+        assert!(message.contains(obstacle), "{message}");
+    }
+    assert!(!message.contains("frontend"), "{message}");
+    assert_eq!((cluster.state.applied_index(), cluster.state.cluster_version()), (applied + 1, NEWEST));
 }

@@ -1,9 +1,19 @@
 //! The runtime thread never waits for the disk. RocksDB counts the blocks that each thread reads from files, so these
 //! tests need no slow disk.
 
-use std::{pin::pin, sync::mpsc};
+use std::{
+    pin::pin,
+    sync::{
+        atomic::{AtomicBool, Ordering},
+        mpsc,
+    },
+    thread,
+};
 
-use bazaar_shop::Operation;
+use bazaar_shop::{
+    Operation,
+    operation::{Actor, Return},
+};
 use rocksdb::perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats};
 use tempfile::TempDir;
 
@@ -37,25 +47,48 @@ fn prepared_on_disk() -> TempDir {
     directory
 }
 
-/// A second state applies the same entries with blocking reads. It shows that the entries do need the disk.
 #[tokio::test]
 async fn no_operation_reads_a_block_on_the_runtime_thread() {
-    let [directory, control] = [prepared_on_disk(), prepared_on_disk()];
+    readers::never_run_out_of_time();
+    let directory = prepared_on_disk();
     let batch = || Command::new((0..1_000).map(|number| buy(&format!("batch {number}"))).collect());
     let sweep = Command { time: Timestamp::from_millis(60_000), ..Command::new(Vec::<Operation>::new()) };
     let singles = operations().into_iter().map(|(what, operation)| (what, Command::new(vec![operation])));
     let commands = singles.chain([("batch", batch()), ("batch, repeated", batch()), ("sweep", sweep)]);
-    let mut on_disk = 0;
+    let mut on_disk = Vec::new();
     for (index, (what, command)) in (3..).zip(commands) {
-        let entry = entry(index, &command);
-        let (expected, needed) = cold(&control, async |state| state.apply(&[&entry]).unwrap().remove(0)).await;
-        let (applied, blocks) = cold(&directory, async |state| state.apply_next(&entry).await.unwrap()).await;
-        assert!(applied == expected, "{what}");
+        let has_left = Arc::new(AtomicBool::new(false));
+        let (_, blocks) = cold(&directory, async |state| {
+            let has_left = Arc::clone(&has_left);
+            let runtime = thread::current().id();
+            state.intercept(move |access| {
+                has_left.fetch_or(access != Access::Write && thread::current().id() != runtime, Ordering::Relaxed);
+                Ok(())
+            });
+            state.apply_next(&entry(index, &command)).await.unwrap()
+        })
+        .await;
         assert_eq!(blocks, 0, "{what}");
-        on_disk += usize::from(needed > 0);
+        on_disk.extend(has_left.load(Ordering::Relaxed).then_some(what));
     }
     // Opening a database loads its filters and a few blocks, which is all that the others need.
-    assert!(on_disk > operations().len() / 2, "only {on_disk} entries need the disk");
+    assert!(on_disk.len() > operations().len() / 2, "only these entries need the disk: {on_disk:?}");
+}
+
+/// RocksDB's batched lookup would read the file whatever its options say, and without counting it.
+#[tokio::test]
+async fn old_keys_are_looked_up_on_another_thread() {
+    readers::never_run_out_of_time();
+    let (directory, state) = open();
+    let trades = Vec::from_iter((0..1_000).map(|number| trade(&number.to_string(), "A", Side::Buy, 1)));
+    let keys = Vec::from_iter(trades.iter().take(store::LOOKUP_KEYS_MAX).map(|trade| trade.key.stored()));
+    apply(&state, 1, &Command::new(trades));
+    state.save().unwrap();
+    drop(state);
+    let state = ReplicatedState::open(directory.path()).unwrap();
+    let db = state.current_db();
+    let threads = state.apply_readers.run(1, move |_| db.outcomes(&keys).map(|_| thread::current().id())).await;
+    assert_ne!(threads.unwrap(), [thread::current().id()]);
 }
 
 #[tokio::test]
@@ -76,21 +109,55 @@ async fn no_query_reads_a_block_on_the_runtime_thread() {
     assert!(on_disk > queries().len() / 2, "only {on_disk} queries need the disk");
 }
 
+/// Applies each of some entries whose records are partly in the database and partly unwritten. At each of its reads in
+/// turn, `trouble` interferes. The entry must then have its usual result, or fail if `may_fail`.
+fn check_every_read(may_fail: bool, trouble: fn(&ReplicatedState) -> Result<(), Fault>) {
+    let of_ann = |key, stock, side| Trade { account: "ann".parse().ok(), ..trade(key, stock, side, 3) };
+    let back = Return { key: key("back"), number: 3, quantity: None, restock: true, actor: Actor::Admin };
+    let cases = [
+        ("a key that is unwritten", of_ann("sold", "A", Side::Sell).into()),
+        ("a position whose deletion is unwritten", of_ann("new", "A", Side::Buy).into()),
+        ("a position that is written", of_ann("new", "C", Side::Buy).into()),
+        ("an order and a position that are unwritten", Operation::Return(back)),
+    ];
+    for (what, operation) in cases {
+        // Returns the result of the entry, and the records that it has read.
+        let run = |troubled: Option<Vec<u8>>| {
+            let (_directory, state) = open();
+            let listed = ["A", "B", "C"].map(|stock| Operation::from(listing(stock, 9)));
+            let written = [of_ann("a", "A", Side::Buy), of_ann("c", "C", Side::Buy)].map(Operation::from);
+            apply(&state, 1, &Command::new([&listed[..], &written].concat()));
+            state.flush_db().unwrap();
+            apply(&state, 2, &Command::new(vec![of_ann("b", "B", Side::Buy), of_ann("sold", "A", Side::Sell)]));
+            let reads = Arc::new(Mutex::new(Vec::new()));
+            let (weak, noted) = (Arc::downgrade(&state), Arc::clone(&reads));
+            state.intercept(move |access| {
+                let Access::Read { key, .. } = access else { return Ok(()) };
+                noted.lock().push(key.to_vec());
+                if troubled.as_deref() == Some(key) { trouble(&weak.upgrade().unwrap()) } else { Ok(()) }
+            });
+            let decisions = apply_now(&state, &entry(3, &Command::new(vec![operation.clone()])));
+            let reads = reads.lock().clone();
+            (decisions.map(|decisions| (decisions, state.flush_db().unwrap().dump().unwrap())), reads)
+        };
+        let (expected, reads) = run(None);
+        assert!(expected.is_ok() && !reads.is_empty(), "{what}");
+        for key in reads {
+            let (result, _) = run(Some(key.clone()));
+            assert!(result == expected || (may_fail && result.is_err()), "{what}, at {}", key.escape_ascii());
+        }
+    }
+}
+
 /// A query can write the unwritten changes at any time, on another thread.
 #[test]
-fn records_that_move_to_the_database_between_loading_and_applying_are_not_missed() {
-    let (_directory, state) = open();
-    apply(&state, 1, &listed());
-    let bought = |key| Trade { account: "ann".parse().ok(), ..trade(key, "A", Side::Buy, 3) };
-    apply(&state, 2, &Command::new(vec![bought("first")]));
-    let entry = entry(3, &Command::new(vec![bought("first"), bought("second")]));
-    let prefetch = Prefetch::of(&entry, state.current_db()).unwrap();
-    let loaded = (0..prefetch.jobs()).map(|job| prefetch.load(&state, job).unwrap()).collect();
-    state.flush_db().unwrap();
-    let decisions = state.execute(&entry, &prefetch, loaded).unwrap();
-    assert!(matches!(decisions[..], [Decision::Replayed(_), Decision::Ordered { number: 2, .. }]), "{decisions:?}");
-    let (positions, _) = query(&state, PositionsOf { account: "ann".parse().unwrap(), after: None, limit: 9 });
-    assert_eq!(positions.items[0].1.quantity, 6);
+fn records_that_move_to_the_database_during_a_load_are_not_missed() {
+    check_every_read(false, |state| state.flush_db().map(drop));
+}
+
+#[test]
+fn a_record_that_cannot_be_read_never_counts_as_absent() {
+    check_every_read(true, |_| Err(Fault::corrupt("a bit")));
 }
 
 #[tokio::test]

@@ -127,6 +127,8 @@ pub(super) fn queries() -> Vec<(&'static str, Query)> {
 fn cost(state: &ReplicatedState, work: impl FnOnce() -> usize) -> [usize; 3] {
     let stored = || state.flush_db().unwrap().dump().unwrap().into_iter().collect::<BTreeSet<_>>();
     let before = stored();
+    // RocksDB counts for each thread, and nothing here is on disk.
+    readers::never_run_out_of_time();
     set_perf_stats(PerfStatsLevel::EnableCount);
     let mut counts = PerfContext::default();
     counts.reset();

@@ -11,7 +11,7 @@ mod shop;
 pub(crate) mod shown;
 mod storage;
 
-use std::{cell::RefCell, collections::BTreeMap, ops::Bound, path::PathBuf};
+use std::{cell::RefCell, collections::BTreeMap, ops::Bound, path::PathBuf, sync::LazyLock};
 
 use bazaar_protocol::{
     self,
@@ -29,6 +29,7 @@ use bazaar_shop::{
 };
 use openraft::{EntryPayload, RaftSnapshotBuilder, storage::RaftStateMachine, vote::RaftLeaderId};
 use proptest::prelude::*;
+use tokio::runtime::{Builder, Runtime};
 
 use super::*;
 use crate::{
@@ -120,12 +121,20 @@ pub(crate) fn query<Q: TypedQuery>(state: &ReplicatedState, query: Q) -> (Q::Out
     (query.decode_output(&result).unwrap(), shown)
 }
 
-pub(crate) fn apply(state: &ReplicatedState, index: u64, command: &Command) -> Vec<Decision> {
-    state.apply(&[&entry(index, command)]).unwrap().remove(0)
+pub(crate) fn apply(state: &Arc<ReplicatedState>, index: u64, command: &Command) -> Vec<Decision> {
+    apply_now(state, &entry(index, command)).unwrap()
+}
+
+/// Runs [`ReplicatedState::apply_next`] on this thread, with or without a runtime.
+pub(crate) fn apply_now(state: &Arc<ReplicatedState>, entry: &Entry) -> Result<Vec<Decision>, Fault> {
+    static THREADS: LazyLock<Runtime> = LazyLock::new(|| Builder::new_current_thread().build().unwrap());
+    let _threads = THREADS.enter();
+    // An asynchronous test is blocked meanwhile, so its runtime could not renew the task's budget.
+    futures::executor::block_on(tokio::task::unconstrained(state.apply_next(entry)))
 }
 
 /// Lists `count` stocks in the first log entries and returns their sorted names.
-pub(crate) fn list_many(state: &ReplicatedState, count: usize, per_entry: usize) -> Vec<StockName> {
+pub(crate) fn list_many(state: &Arc<ReplicatedState>, count: usize, per_entry: usize) -> Vec<StockName> {
     let listings: Vec<Listing> = (0..count).map(|number| listing(&format!("S{number:06}"), 1)).collect();
     for (index, listings) in (1..).zip(listings.chunks(per_entry)) {
         apply(state, index, &Command::new(listings.to_vec()));
@@ -229,25 +238,21 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 24, ..ProptestConfig::default() })]
 
     #[test]
-    fn replicas_that_apply_the_same_log_in_different_batches_store_the_same_bytes(
+    fn replicas_that_write_their_changes_at_different_times_store_the_same_bytes(
         trades in prop::collection::vec(any_trade(), 1..120),
         entry_size in 1..5_usize,
-        batch in 1..9_usize,
+        flush_every in 1..9_u64,
     ) {
-        let mut entries = vec![entry(1, &listed())];
-        for (index, chunk) in (2..).zip(trades.chunks(entry_size)) {
-            entries.push(entry(index, &Command::new(chunk.to_vec())));
+        let [(_directory, lazy), (_other_directory, eager)] = [open(), open()];
+        let commands = trades.chunks(entry_size).map(|chunk| Command::new(chunk.to_vec()));
+        for (index, command) in (1..).zip([listed()].into_iter().chain(commands)) {
+            prop_assert_eq!(apply(&lazy, index, &command), apply(&eager, index, &command));
+            if index.is_multiple_of(flush_every) {
+                eager.flush_db().unwrap();
+            }
         }
-        let (_single_directory, single) = open();
-        for entry in &entries {
-            single.apply(&[entry]).unwrap();
-        }
-        let (_batched_directory, batched) = open();
-        for chunk in entries.chunks(batch) {
-            batched.apply(&chunk.iter().collect::<Vec<_>>()).unwrap();
-        }
-        prop_assert_eq!(single.flush_db().unwrap().dump().unwrap(), batched.flush_db().unwrap().dump().unwrap());
-        check_consistency(&single);
+        prop_assert_eq!(lazy.flush_db().unwrap().dump().unwrap(), eager.flush_db().unwrap().dump().unwrap());
+        check_consistency(&lazy);
     }
 }
 

@@ -94,7 +94,7 @@ fn a_killed_replica_keeps_whole_entries_and_applies_the_rest_again() {
     let commands = trades.chunks(ENTRY_TRADES).map(|trades| Command::new(trades.to_vec()));
     let entries: Vec<Entry> =
         (1..).zip([listed()].into_iter().chain(commands)).map(|(index, command)| entry(index, &command)).collect();
-    entries.iter().for_each(|entry| drop(state.apply(&[entry]).unwrap()));
+    entries.iter().for_each(|entry| drop(apply_now(&state, entry).unwrap()));
     while state.flush_db().unwrap().file_bytes().unwrap() == 0 {
         std::thread::sleep(Duration::from_millis(1));
     }
@@ -102,7 +102,7 @@ fn a_killed_replica_keeps_whole_entries_and_applies_the_rest_again() {
     let kept = restarted.applied_index() as usize;
     assert_eq!(restarted.orders_in_files().unwrap(), restarted.totals().orders);
     assert!(0 < kept && kept < entries.len(), "{kept} of {} entries", entries.len());
-    entries[kept..].iter().for_each(|entry| drop(restarted.apply(&[entry]).unwrap()));
+    entries[kept..].iter().for_each(|entry| drop(apply_now(&restarted, entry).unwrap()));
     assert!(
         restarted.flush_db().unwrap().dump().unwrap() == state.flush_db().unwrap().dump().unwrap(),
         "the state differs after entry {kept}"
@@ -129,7 +129,7 @@ fn nothing_can_be_read_after_a_failed_apply() {
     apply(&state, 1, &listed());
     apply(&state, 2, &Command::new(vec![trade("k", "A", Side::Buy, 30)]));
     let corrupt = LogCommand { bytes: b"\xff".to_vec().into(), context: None };
-    let fault = state.apply(&[&Entry { log_id: log_id(3), payload: EntryPayload::Normal(corrupt) }]).unwrap_err();
+    let fault = apply_now(&state, &Entry { log_id: log_id(3), payload: EntryPayload::Normal(corrupt) }).unwrap_err();
     assert_fault(&fault, FaultKind::Incompatible, "cannot apply log entry 3");
     assert_eq!(state.read(&Query::Order(OrderByNumber(1))).unwrap_err(), fault);
     assert_eq!(state.flush_db().unwrap_err(), fault);
@@ -365,4 +365,32 @@ fn a_checkpoint_that_is_corrupt_or_lost_is_replaced_without_a_repair() {
         state.check_checkpoint(&checkpoint).unwrap();
         assert_eq!((state.old_corruption(), state.fault()), (None, None));
     }
+}
+
+/// The control shows what RocksDB does by default.
+#[test]
+fn a_start_rewrites_no_file_only_to_reset_its_sequence_numbers() {
+    let (directory, state) = open();
+    apply(&state, 1, &listed());
+    apply(&state, 2, &Command::new(vec![trade("k", "A", Side::Buy, 1)]));
+    state.save().unwrap();
+    let tables = |state: &ReplicatedState| {
+        let db = state.current_db();
+        db.db().wait_for_compact(&Default::default()).unwrap();
+        let files = db.db().live_files().unwrap().into_iter().filter(|it| it.column_family_name == families::ORDERS);
+        Vec::from_iter(files.map(|file| file.name))
+    };
+    let before = tables(&state);
+    drop(state);
+    let state = ReplicatedState::open(directory.path()).unwrap();
+    // RocksDB looks for such files when a snapshot ends, as that of the inventory does.
+    let after_a_snapshot = |index| {
+        apply(&state, index, &Command::new(vec![listing(&format!("S{index}"), 1)]));
+        state.inventory().unwrap();
+        tables(&state)
+    };
+    assert_eq!(after_a_snapshot(3), before);
+    let db = state.current_db();
+    db.db().set_options_cf(db.family(families::ORDERS), &[("bottommost_file_compaction_delay", "0")]).unwrap();
+    assert_ne!(after_a_snapshot(4), before);
 }

@@ -3,6 +3,7 @@
 //! Each line of `tests/fuzz/messages.txt` names a message type and the enum variants in one sample of it, and ends with
 //! the sample's bytes. The test builds each sample again from today's types, and compares.
 
+mod limits;
 mod rules;
 mod sampler;
 

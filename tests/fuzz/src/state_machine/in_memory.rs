@@ -20,7 +20,7 @@ use bazaar_order_raft::{
     },
 };
 use bazaar_shop::{
-    IdempotencyKey, Order, StockChange,
+    IdempotencyKey, Order, StockChange, StockName,
     apply::{AppliedState, Applier, DIGEST_EVERY_ORDERS, Store, Totals, rows::HOLD},
     codec,
     digest::{Digest, StocksChecksum},
@@ -30,7 +30,7 @@ use bazaar_shop::{
 };
 use serde::de::DeserializeOwned;
 
-use super::Replica;
+use super::{Replica, plan::Role};
 
 /// Records by column family and key.
 #[derive(Debug, Clone, Default)]
@@ -98,7 +98,7 @@ impl InMemory {
 impl Replica for InMemory {
     type Snapshot = Rows;
 
-    fn new() -> Self {
+    fn new(_: Role) -> Self {
         Self::load(Rows::default())
     }
 
@@ -142,8 +142,8 @@ impl Replica for InMemory {
         self.state.totals
     }
 
-    fn inventory(&self) -> Vec<Stock> {
-        self.state.stocks.range(..).copied().collect()
+    fn stocks(&self, names: &[StockName]) -> (usize, Vec<Stock>) {
+        (self.state.stocks.len(), names.iter().filter_map(|name| self.state.stocks.get(name)).copied().collect())
     }
 
     fn outcome(&self, key: &IdempotencyKey) -> Option<StoredOutcome> {

@@ -1,10 +1,12 @@
 //! Compares the state machine with a simple model. Two replicas apply the same random entries; one of them applies them
-//! in larger batches, restarts, and installs snapshots.
+//! in larger batches, restarts, and installs snapshots. With the real database, they apply them as a running replica
+//! does, and run into [trouble] meanwhile.
 
 mod in_memory;
 mod plan;
 mod shop;
 mod stored;
+mod trouble;
 
 use std::collections::BTreeMap;
 
@@ -15,7 +17,7 @@ use bazaar_order_raft::{
 };
 use bazaar_reference::{Expected, Model};
 use bazaar_shop::{
-    IdempotencyKey, Order, StockChange,
+    IdempotencyKey, Order, StockChange, StockName,
     apply::{DIGEST_EVERY_ORDERS, Totals, rows},
     digest::Digest,
     inventory::{AccountPosition, Stock},
@@ -35,7 +37,7 @@ pub(crate) use self::plan::command_seeds;
 trait Replica {
     type Snapshot;
 
-    fn new() -> Self;
+    fn new(role: Role) -> Self;
     fn apply(&mut self, entries: &[&Entry]) -> Vec<Vec<Decision>>;
     fn snapshot(&self) -> Self::Snapshot;
     /// Replaces the state with a snapshot that ends at `last`.
@@ -43,12 +45,17 @@ trait Replica {
     /// Discards the state in memory and loads the stored state.
     fn restart(&mut self);
     fn totals(&self) -> Totals;
-    fn inventory(&self) -> Vec<Stock>;
+    /// The number of stocks in memory, and those among them with these names.
+    fn stocks(&self, names: &[StockName]) -> (usize, Vec<Stock>);
     fn outcome(&self, key: &IdempotencyKey) -> Option<StoredOutcome>;
     fn orders(&self) -> Vec<Order>;
     fn digest_at(&self, number: u64) -> Option<Digest>;
     /// The changed stocks after an index, if they are still in memory.
     fn published(&self, after: u64) -> Option<Vec<StockChange>>;
+    /// Whether the replica had to restart during its last [`Self::apply`].
+    fn has_crashed(&self) -> bool {
+        false
+    }
     /// All stored records.
     fn rows(&self) -> Vec<Row>;
     /// The record under one of the keys of [`rows`].
@@ -76,7 +83,10 @@ pub(crate) fn generated_commands(seed: u32) -> Vec<bazaar_shop::Command> {
 }
 
 fn run<R: Replica>(bytes: &[u8]) -> Model {
-    let Ok(plan) = Plan::read(&mut Unstructured::new(bytes)) else { return Model::default() };
+    Plan::read(&mut Unstructured::new(bytes)).map_or_else(|_| Model::default(), |plan| follow::<R>(&plan))
+}
+
+fn follow<R: Replica>(plan: &Plan) -> Model {
     let mut pair = Pair::<R>::new();
     for step in &plan.steps {
         pair.step(step);
@@ -107,7 +117,14 @@ impl<R: Replica> Pair<R> {
     fn new() -> Self {
         let log = Vec::new();
         let model = Model::default();
-        let mut pair = Self { log, model, leader: R::new(), follower: R::new(), followed: 0, snapshot: None };
+        let mut pair = Self {
+            log,
+            model,
+            leader: R::new(Role::Leader),
+            follower: R::new(Role::Follower),
+            followed: 0,
+            snapshot: None,
+        };
         // Every log starts with a membership entry.
         pair.entry(Payload::Members);
         pair
@@ -159,7 +176,9 @@ impl<R: Replica> Pair<R> {
     /// Compares the state in memory with the model.
     fn compare(&self, replica: &R) {
         assert_eq!(replica.totals(), Totals { orders: self.model.orders.len() as u64, digest: self.model.digest() });
-        assert_eq!(replica.inventory(), self.model.inventory());
+        let stocks = self.model.inventory();
+        let names = Vec::from_iter(stocks.iter().map(|stock| stock.name));
+        assert_eq!(replica.stocks(&names), (stocks.len(), stocks));
     }
 
     /// After the follower has applied everything, both replicas must store the same bytes, and match the model.
@@ -208,6 +227,9 @@ fn apply<R: Replica>(replica: &mut R, log: &[Logged]) {
     let decisions = replica.apply(&entries);
     let expected: Vec<_> = log.iter().map(|logged| logged.expected.decisions.clone()).collect();
     assert_eq!(decisions, expected, "from {}", first.log_id.index);
+    if replica.has_crashed() {
+        return;
+    }
     let published = replica.published(first.log_id.index.saturating_sub(1)).expect("the newest entries are in memory");
     let all: Vec<&StockChange> = log.iter().flat_map(|logged| &logged.expected.changes).collect();
     let before: BTreeMap<_, _> = all.iter().rev().map(|change| (change.stock.name, change.previous_version)).collect();
@@ -227,6 +249,17 @@ mod tests {
     const RUNS: u32 = 100;
     /// All but those for too many stocks, holds and lines.
     const KINDS_OF_REJECTIONS: usize = 22;
+
+    #[test]
+    fn generated_runs_match_the_model_on_a_database_that_is_flushed_stalls_and_fails() {
+        for seed in 0..RUNS {
+            println!("seed {seed}");
+            let mut plan = Plan::read(&mut Unstructured::new(&plan::shop_seed(seed))).unwrap();
+            // The corpus has restarts and snapshots. They are slow, and leave no unwritten changes.
+            plan.steps.retain(|step| matches!(step, Step::Entry(_)));
+            follow::<Stored>(&plan);
+        }
+    }
 
     #[test]
     fn generated_runs_match_the_model_and_reach_every_rejection() {

@@ -3,14 +3,17 @@
 use std::{fs, path::Path, sync::Arc};
 
 use bazaar_order_raft::{
-    raft::types::{Entry, LogId},
+    raft::{
+        fault::Fault,
+        types::{Entry, LogId},
+    },
     snapshot_dir::SnapshotDir,
     state_machine::{ReplicatedState, store::Row},
 };
 use bazaar_protocol::query::{FindEvents, FindOrders, PositionsOf, ReadOrder, TypedQuery};
 use bazaar_reference::Model;
 use bazaar_shop::{
-    IdempotencyKey, Order, StockChange,
+    IdempotencyKey, Order, StockChange, StockName,
     apply::{Store, Totals},
     digest::Digest,
     feed::Event,
@@ -20,17 +23,24 @@ use bazaar_shop::{
 };
 use serde::de::DeserializeOwned;
 use tempfile::TempDir;
+use tokio::runtime::{Builder, Runtime};
 
-use super::{Replica, shop};
+use super::{Replica, plan::Role, shop, trouble::Troublemaker};
 
 pub(super) struct Stored {
-    directory: TempDir,
     /// `None` only during a restart, because the database must be closed before it is opened again.
     state: Option<Arc<ReplicatedState>>,
+    runtime: Runtime,
+    trouble: Arc<Troublemaker>,
+    /// The entries that it has applied, to replay them after a crash.
+    log: Vec<Entry>,
+    has_crashed: bool,
+    /// Dropped last. RocksDB pauses for a second if it has to close a database without a directory.
+    directory: TempDir,
 }
 
 impl Stored {
-    fn state(&self) -> &ReplicatedState {
+    fn state(&self) -> &Arc<ReplicatedState> {
         self.state.as_ref().expect("open, except during a restart")
     }
 
@@ -66,6 +76,28 @@ impl Stored {
 
     fn open(&mut self) {
         self.state = Some(ReplicatedState::open(self.directory.path()).expect("the state can be opened"));
+        self.trouble.attach(self.state());
+    }
+
+    fn apply_next(&self, entry: &Entry) -> Result<Vec<Decision>, Fault> {
+        self.runtime.block_on(self.state().apply_next(entry))
+    }
+
+    /// Applies an entry with trouble. If that stops the replica, it restarts and replays its log, as Raft would.
+    fn apply_despite_trouble(&mut self, entry: &Entry) -> Vec<Decision> {
+        let result = self.trouble.during(entry, || self.apply_next(entry));
+        let decisions = result.unwrap_or_else(|fault| {
+            assert_eq!(self.state().flush_db().err(), Some(fault), "the state is unusable after a failed apply");
+            self.has_crashed = true;
+            self.restart();
+            let kept = self.state().last_applied();
+            for lost in self.log.iter().filter(|entry| Some(entry.log_id) > kept) {
+                self.apply_next(lost).expect("the database works");
+            }
+            self.apply_next(entry).expect("the database works")
+        });
+        self.log.push(entry.clone());
+        decisions
     }
 }
 
@@ -84,16 +116,28 @@ fn copy(from: &Path, to: &Path) {
 impl Replica for Stored {
     type Snapshot = TempDir;
 
-    fn new() -> Self {
-        let mut new = Self { directory: temporary(), state: None };
+    fn new(role: Role) -> Self {
+        let mut new = Self {
+            directory: temporary(),
+            state: None,
+            runtime: Builder::new_current_thread().build().expect("a runtime can be created"),
+            trouble: Troublemaker::new(role),
+            log: Vec::new(),
+            has_crashed: false,
+        };
         new.open();
         new
     }
 
     fn apply(&mut self, entries: &[&Entry]) -> Vec<Vec<Decision>> {
-        let applied = self.state().apply(entries).expect("the database works");
+        self.has_crashed = false;
+        let applied = entries.iter().map(|entry| self.apply_despite_trouble(entry)).collect();
         self.state().extend_index().expect("the database works");
         applied
+    }
+
+    fn has_crashed(&self) -> bool {
+        self.has_crashed
     }
 
     fn snapshot(&self) -> TempDir {
@@ -111,6 +155,7 @@ impl Replica for Stored {
         let received = self.directory.path().join("received");
         copy(&snapshot.path().join("snapshot"), &received);
         self.state().install(&received, last).expect("a snapshot can be installed");
+        self.trouble.attach(self.state());
     }
 
     fn restart(&mut self) {
@@ -127,8 +172,8 @@ impl Replica for Stored {
         self.state().totals()
     }
 
-    fn inventory(&self) -> Vec<Stock> {
-        self.state().inventory().expect("the database works").stocks
+    fn stocks(&self, names: &[StockName]) -> (usize, Vec<Stock>) {
+        (self.state().stock_count(), names.iter().filter_map(|name| self.state().stock(name)).collect())
     }
 
     fn outcome(&self, key: &IdempotencyKey) -> Option<StoredOutcome> {
@@ -153,6 +198,7 @@ impl Replica for Stored {
     }
 
     fn compare_queries(&self, model: &Model) {
+        assert_eq!(self.state().inventory().expect("the database works").stocks, model.inventory());
         let names: Vec<_> = model.inventory().iter().map(|stock| stock.name).collect();
         for account in shop::accounts() {
             let positions = names.iter().map(|name| (*name, model.position(&account, *name)));

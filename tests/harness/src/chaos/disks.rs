@@ -15,7 +15,7 @@ use super::{Chaos, Check, SMALL_DISK_REPLICA, expect_recovery, happened};
 use crate::{
     Name,
     faults::{
-        disk::{copy_directory, empty_directory, files, used_length},
+        disk::{copy_directory, empty_directory, files, is_write_ahead, used_length},
         shim::Lost,
     },
     wait::{POLL_INTERVAL, WAIT_MAX},
@@ -27,6 +27,7 @@ const FULL_FOR: Duration = Duration::from_secs(2);
 /// Logged when a replica detects a full disk, and when a write fails because of one.
 const DISK_WARNING: &str = "are free on the disk";
 const NO_SPACE: &str = "No space left on device";
+const REPAIRED: &str = "repaired itself";
 /// How long a disk is slow, and the delays of each sync.
 const SLOW_FOR: Duration = Duration::from_secs(2);
 const SLOW_BY_MS: [u64; 3] = [5, 40, 250];
@@ -151,23 +152,54 @@ impl Chaos {
     pub(super) async fn flip_bit(&mut self) -> Result<String> {
         let id = self.pick_follower().await?;
         let name = Name::Replica(id);
+        let acknowledged = self.acknowledged_records(name).await?;
         self.cluster.kill(name);
-        let files = files(&self.cluster.data(name))?
-            .into_iter()
-            .filter(|file| used_length(file).is_ok_and(|length| length > 0));
-        let files: Vec<PathBuf> = files.collect();
-        let file = self.pick(&files);
-        let place = self.rng.random_range(0..used_length(&file)?);
+        let mut files = files(&self.cluster.data(name))?;
+        // RocksDB may have moved on to another file, and then no longer needs that one.
+        let newest = files.iter().rfind(|file| is_write_ahead(file));
+        let in_log = acknowledged.filter(|(file, _)| Some(file) == newest && self.rng.random_ratio(1, 3));
+        let must_be_noticed = in_log.is_some();
+        let (file, length) = match in_log {
+            Some(records) => records,
+            None => {
+                files.retain(|file| !is_write_ahead(file) && file.metadata().is_ok_and(|file| file.len() > 0));
+                let file = self.pick(&files);
+                let length = file.metadata()?.len();
+                (file, length)
+            }
+        };
+        let place = self.rng.random_range(0..length);
         let bit = self.rng.random_range(0..8);
         flip(&file, place, 1 << bit)?;
         self.cluster.launch(name, false)?;
         let is_ready = self.becomes_ready(name).await?;
         ensure!(is_ready, Check::Exits.failed(format!("{name} did not repair {}", file.display())));
         let after = self.check_repair(id).await?;
+        happened(after == REPAIRED || !must_be_noticed, || format!("byte {place} of {} was unused", file.display()))?;
         // Corruption in an unused file may remain, and the next fault must not add to it.
         self.replace(id).await?;
         let file = file.strip_prefix(self.cluster.directory())?.display().to_string();
         Ok(format!("bit {bit} of byte {place} in {file}: {after}"))
+    }
+
+    /// The newest write-ahead file of a running replica, and a length within which the replica must notice any damage.
+    /// Padding follows the records, and the last records may count as torn. `None` if RocksDB switches files meanwhile.
+    async fn acknowledged_records(&self, name: Name) -> Result<Option<(PathBuf, u64)>> {
+        let newest = || {
+            let file =
+                files(&self.cluster.data(name).join("raft")).ok()?.into_iter().rfind(|file| is_write_ahead(file))?;
+            Some((used_length(&file).ok().filter(|length| *length > 0)?, file))
+        };
+        let mut seen = Vec::new();
+        // The replica writes its next records only after it has synced the previous ones, and has marked them so. One
+        // write can be seen in two parts, so this waits for several.
+        for _ in 0..6 {
+            let grown = wait_until("the log grows", || async { newest().filter(|now| seen.last() != Some(now)) });
+            let grown = self.traffic.fail_fast(grown).await?;
+            seen.push(grown);
+        }
+        let (length, file) = seen.remove(0);
+        Ok(seen.iter().all(|(_, later)| *later == file).then_some((file, length)))
     }
 
     /// Checks that a replica becomes a spare again without an operator. Returns a text for the report.
@@ -182,7 +214,7 @@ impl Chaos {
             return Ok("needed no repair");
         }
         fs::remove_dir_all(copy)?;
-        Ok("repaired itself")
+        Ok(REPAIRED)
     }
 
     /// Returns true when a replica is ready, and false when it has exited with an error.

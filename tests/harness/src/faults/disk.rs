@@ -8,7 +8,7 @@ use std::{
 };
 
 use anyhow::{Result, bail, ensure};
-pub use bazaar_sim::shim::{files, used_length};
+pub use bazaar_sim::shim::{files, is_write_ahead, used_length};
 
 /// A small file system, mounted on one directory until this is dropped.
 #[derive(Debug)]

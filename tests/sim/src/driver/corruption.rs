@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     kernel::call::Signal,
-    shim::{files, used_length},
+    shim::{files, is_write_ahead, used_length},
 };
 
 /// A replica repairs itself three times, and then waits for an operator.
@@ -65,7 +65,7 @@ impl Injection<'_> {
             let snapshots = node.data().join("snapshots");
             fs::remove_dir_all(&snapshots).is_ok().then(|| format!("deleted {}", snapshots.display()))
         } else {
-            corrupt_a_file(&self.dice, node, if to_log { LOG } else { STATE })?
+            corrupt_a_file(&self.dice, node, if to_log { LOG } else { STATE })?.map(|damage| damage.what)
         };
         if let Some(what) = what {
             self.note(fault, format_args!("{what}{}", if restarts { ", after SIGKILL" } else { "" }));
@@ -105,8 +105,16 @@ fn has_extension(file: &Path, extension: &str) -> bool {
     file.extension().is_some_and(|found| found == extension)
 }
 
-/// Flips a bit of one file in these parts of a data directory, or truncates or deletes it. Describes what it did.
-pub(super) fn corrupt_a_file(dice: &Dice, node: Node, parts: &[&str]) -> Result<Option<String>> {
+/// What [`corrupt_a_file`] has done.
+pub(super) struct Damage {
+    pub(super) what: String,
+    /// Whether it has cost the log an entry or a vote. The last few records may be neither.
+    pub(super) shortens_log: bool,
+}
+
+/// Flips a bit of one file in these parts of a data directory, or truncates or deletes it.
+pub(super) fn corrupt_a_file(dice: &Dice, node: Node, parts: &[&str]) -> Result<Option<Damage>> {
+    const LAST_RECORDS_BYTES: u64 = 512;
     let data = node.data();
     let mut candidates: Vec<PathBuf> = files(&data).unwrap_or_default();
     candidates.retain(|file| parts.iter().any(|part| file.starts_with(data.join(part))));
@@ -121,7 +129,10 @@ pub(super) fn corrupt_a_file(dice: &Dice, node: Node, parts: &[&str]) -> Result<
     let path = dice.pick(&candidates);
     let file = File::options().read(true).write(true).open(&path)?;
     let offset = (used_length(&path)? as f64 * dice.random(0.0..1.0)) as u64;
-    Ok(Some(match dice.random(0..6) {
+    let is_newest_log =
+        files(&data.join("raft")).unwrap_or_default().iter().rfind(|it| is_write_ahead(it)) == Some(&path);
+    let shortens_log = is_newest_log && offset + LAST_RECORDS_BYTES < used_length(&path)?;
+    let what = match dice.random(0..6) {
         0 => {
             fs::remove_file(&path)?;
             format!("deleted {}", path.display())
@@ -136,5 +147,6 @@ pub(super) fn corrupt_a_file(dice: &Dice, node: Node, parts: &[&str]) -> Result<
             file.write_all_at(&[byte[0] ^ 1 << dice.random(0..8)], offset)?;
             format!("flipped a bit of {} at {offset}", path.display())
         }
-    }))
+    };
+    Ok(Some(Damage { what, shortens_log }))
 }

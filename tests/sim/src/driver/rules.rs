@@ -402,9 +402,12 @@ async fn recovers(cluster: &Cluster<'_>, model: &Model, dice: &Dice) -> Result<(
     let spared_log = dice.pick(&cluster.replicas);
     // After a crash, the state files are stale, and only its own log is sure to have all entries since then.
     let spared_state = if has_crashed { spared_log } else { dice.pick(&cluster.replicas) };
+    let mut shortened = Vec::new();
     for (part, spared) in [(corruption::LOG, spared_log), (corruption::STATE, spared_state)] {
         for replica in cluster.replicas.iter().filter(|replica| **replica != spared) {
-            corrupt_a_file(dice, *replica, part)?.inspect(|what| context.tell(format_args!("to recover: {what}")));
+            let Some(damage) = corrupt_a_file(dice, *replica, part)? else { continue };
+            context.tell(format_args!("to recover: {}", damage.what));
+            shortened.extend(damage.shortens_log.then(|| replica.to_string()));
         }
     }
     let directories: Vec<String> = cluster.replicas.iter().map(Node::to_string).collect();
@@ -414,6 +417,13 @@ async fn recovers(cluster: &Cluster<'_>, model: &Model, dice: &Dice) -> Result<(
     let orders = model.orders.len();
     let is_exact = report["orders"] == orders && report["digest"] == model.digest().to_string();
     ensure!(is_exact, "the recovered data does not have the model's {orders} orders: {output}");
+    for replica in shortened {
+        let mut sources = report["sources"].as_array().into_iter().flatten();
+        let is_noticed = sources.any(|it| {
+            it["corruption"].is_string() && it["directory"].as_str().is_some_and(|path| path.ends_with(&replica))
+        });
+        ensure!(is_noticed, "the recovery has not noticed the damage to the log of {replica}: {output}");
+    }
     context.count("recoveries", 1);
     Ok(())
 }

@@ -22,7 +22,7 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use rand::rngs::StdRng;
 
-pub use self::power::{Lost, files, used_length};
+pub use self::power::{Lost, files, is_write_ahead, used_length};
 
 const LIBRARY: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/shim.so"));
 

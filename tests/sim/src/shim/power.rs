@@ -101,7 +101,7 @@ pub(super) fn cut(records: &str, data: &Path, with_names: bool, rng: &mut StdRng
 }
 
 /// Whether this is a write-ahead file of the Raft log.
-fn is_write_ahead(path: &Path) -> bool {
+pub fn is_write_ahead(path: &Path) -> bool {
     path.extension().is_some_and(|extension| extension == "log") && path.parent().is_some_and(|it| it.ends_with("raft"))
 }
 

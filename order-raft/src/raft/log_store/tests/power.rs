@@ -285,6 +285,20 @@ async fn records_overwrite_padding_in_each_new_file_and_as_the_file_grows() {
     }
 }
 
+/// At any offset that the writer chose, RocksDB might have written a record meanwhile. A pipe has no offsets, so such a
+/// write fails there.
+#[test]
+fn the_kernel_chooses_where_padding_goes() {
+    let directory = TempDir::new().unwrap();
+    let pipe = directory.path().join("000004.log");
+    assert!(std::process::Command::new("mkfifo").arg(&pipe).status().unwrap().success());
+    let mut reader = fs::File::options().read(true).write(true).open(&pipe).unwrap();
+    pad(&pipe, 100).unwrap();
+    let mut written = [0; 100];
+    std::io::Read::read_exact(&mut reader, &mut written).unwrap();
+    assert_eq!(written, [PADDING; 100]);
+}
+
 #[tokio::test]
 async fn padding_that_races_with_records_replaces_none() {
     let directory = TempDir::new().unwrap();
