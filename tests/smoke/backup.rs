@@ -2,6 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use bazaar_harness::{Cluster, Name, cluster::REPLICAS, wait::WAIT_MAX, wait_until};
+use bazaar_protocol::api::restore::RESTORE_PATH;
 
 /// Used before the backup and again after it.
 const OLD_KEY: &str = "before-the-backup";
@@ -75,5 +76,27 @@ async fn a_backup_taken_under_load_restores_orders_keys_and_digests() -> Result<
     ensure!(status == 200 && response["data"]["transaction_number"] == orders + 2, "{status} {response}");
     new.restart(Name::Replica(leader)).await?;
     new.check(None).await?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_restore_stops_at_most_one_replica_that_cannot_come_back() -> Result<()> {
+    let cluster = Cluster::start().await?;
+    let file = cluster.directory().join("orders.backup").display().to_string();
+    let taken = cluster.run_json("backup", &["backup", &file]).await?;
+    let id = taken["cluster_id"].as_str().context("no cluster id")?;
+    // No check foresees this obstacle.
+    for replica in REPLICAS {
+        std::fs::create_dir(cluster.data(Name::Replica(replica)).join("switched.json"))?;
+    }
+    cluster.run_refused(&["restore", &file, "--discard-orders", id], 3, "replica 3 has not come back").await?;
+
+    // A replica checks its configuration again right before it stops.
+    std::fs::write(cluster.config(), "typo = 1")?;
+    let switch = cluster.client().post(cluster.admin_url(1) + RESTORE_PATH);
+    let refusal = switch.json(&serde_json::json!({ "plan": null, "discard_orders": id })).send().await?.text().await?;
+    ensure!(refusal.contains("it could not restart"), "{refusal}");
+    let (status, order) = cluster.trade("in the old cluster", "S1", "buy", 1).await?;
+    ensure!(status == 200, "{order}");
     Ok(())
 }

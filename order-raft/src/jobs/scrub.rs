@@ -160,9 +160,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_scrub_finds_corruption_at_the_end_of_the_last_family_of_the_state() {
+    async fn a_scrub_finds_corruption_at_the_end_of_the_last_family_of_the_state_despite_a_corrupt_log() {
         let cluster = Cluster::start(0).await;
         add_rows_with_late_corruption(&cluster.state, FAMILIES[FAMILIES.len() - 1]);
+        // The repair of the log may have to wait, and must not keep the state from being checked meanwhile.
+        cluster.replica.log.corrupt(cluster.write(vec![buy(1)]).await.log_index);
         in_time(scrub(&cluster.replica.log, &cluster.state, &cluster.replica.condition)).await.unwrap_err();
         let corruption = cluster.state.old_corruption().expect("the corruption is recorded");
         assert!(

@@ -12,6 +12,7 @@
 //! - [`preference`] tells a leader to transfer leadership to a replica that the configuration prefers, or that is much
 //!   closer to a quorum.
 //! - [`stalls`] tells a leader to resign if its reads hang, and a follower's do not.
+//! - [`successors`] chooses the voter that takes over.
 //! - [`followers`] tracks which followers lag or are silent, and [`roster`] lists the frontends for operators.
 //! - [`transfer`] carries out a transfer. `heartbeats.rs` silences a leader that cannot commit.
 //!
@@ -38,5 +39,6 @@ pub(crate) mod heartbeats;
 pub mod preference;
 pub mod roster;
 pub(crate) mod stalls;
+pub(crate) mod successors;
 pub mod transfer;
 pub mod view;

@@ -406,7 +406,7 @@ fn a_piped_recovery_does_not_replace_a_cluster_that_can_still_trade() -> Result<
 }
 
 #[test]
-fn a_restore_stops_at_most_one_replica_that_cannot_come_back() -> Result<()> {
+fn a_restore_that_was_refused_or_got_stuck_succeeds_once_the_obstacle_is_gone() -> Result<()> {
     with_local_cluster(
         r#"bazaar backup b; cp config/cluster.toml good.toml
         restore() { bazaar restore b --discard-orders $cluster --config good.toml; }

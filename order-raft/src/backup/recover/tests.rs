@@ -361,3 +361,19 @@ fn what_a_newer_release_has_written_is_neither_skipped_nor_corrupt() {
         }
     }
 }
+
+#[test]
+fn a_rebuild_passes_over_a_corrupt_checkpoint() {
+    let disks = Disks::new();
+    let log = Log::new().buys(1, 4);
+    let data = disks.purged(1, &log, 4);
+    let newer = data.join("snapshots/checkpoint-2");
+    StateDb::open_read_only(&data.join("snapshots/checkpoint-1")).unwrap().copy_rows(&newer).unwrap();
+    corrupt(&newer, "key-1-2");
+    assert!(StateDb::position_in(&newer).is_ok(), "only a verification finds the corruption");
+    let bounds = LogStore::open(&data.join(LOG_DIRECTORY), |_| {}).unwrap().bounds();
+    assert!(crate::backup::replacement::rebuild(&data, bounds).unwrap());
+
+    corrupt(&data.join("snapshots/checkpoint-1"), "key-1-2");
+    assert!(!crate::backup::replacement::rebuild(&data, bounds).unwrap());
+}

@@ -170,6 +170,14 @@ async fn a_stalled_write_holds_up_apply_and_queries_but_neither_the_thread_nor_a
         let triggers = [("level0_slowdown_writes_trigger", files), ("level0_stop_writes_trigger", files)];
         db.db().set_options_cf(db.family(families::STOCKS), &triggers).unwrap();
     };
+    /// Ends the stall even if the test fails, because closing the state would wait for that.
+    struct Release<F: Fn()>(F);
+    impl<F: Fn()> Drop for Release<F> {
+        fn drop(&mut self) {
+            self.0();
+        }
+    }
+    let release = Release(|| stall_at("99"));
     stall_at("1");
     let trades = (0..UNWRITTEN_OUTCOMES_MAX).map(|number| trade(&number.to_string(), "A", Side::Buy, 1));
     let entry = entry(2, &Command::new(trades.collect()));
@@ -183,7 +191,7 @@ async fn a_stalled_write_holds_up_apply_and_queries_but_neither_the_thread_nor_a
     assert!(futures::poll!(&mut reading).is_pending() && futures::poll!(&mut applying).is_pending());
     assert_eq!(state.stock(&name("A")).unwrap().on_hand, 0);
     wait_until("the stall is watched", || !state.waits.longest().is_zero()).await;
-    stall_at("99");
+    drop(release);
     in_time(applying).await.unwrap();
     assert!(OrderByNumber(100).decode_output(&in_time(reading).await.unwrap()[0].0).unwrap().is_some());
 }

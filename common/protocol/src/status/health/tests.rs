@@ -236,6 +236,7 @@ fn a_replica_can_restart_only_if_the_quorum_does_not_need_it() {
         ("an election", vec![leaderless(1), leaderless(2), stopped(3)], vec![3]),
         ("no quorum", vec![leaderless(1), stopped(2), stopped(3)], vec![1]),
         ("no route to two", vec![follower(1), stopped(2), stopped(3)], vec![]),
+        ("two may run unseen", vec![leaderless(1), hidden(2), hidden(3)], vec![]),
         ("a firewall", vec![hidden(1), hidden(2), hidden(3)], vec![]),
         ("a single replica", vec![leader()], vec![3]),
     ] {

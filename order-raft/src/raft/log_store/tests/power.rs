@@ -211,6 +211,18 @@ async fn the_log_ends_with_a_file_that_has_lost_its_last_appends() {
     check_every_subset(Lost::ZerosOrEnd).await;
 }
 
+#[tokio::test]
+async fn a_seal_ends_each_of_several_files_with_padding() {
+    let history = History::record(0).await;
+    let (directory, _) = history.cut_power(subsets().end - 1, Lost::ZerosOrEnd);
+    seal(&path(&directory)).unwrap();
+    for (name, records) in &history.files {
+        let sealed = fs::read(path(&directory).join(name)).unwrap();
+        let padding = sealed.strip_prefix(&records[..]).expect("no record has changed");
+        assert!(padding.len() >= RECORD_HEADER_BYTES && padding.iter().all(|byte| *byte == PADDING), "{name:?}");
+    }
+}
+
 /// The control for the tests above. It also shows that reading a stopped log, which seals nothing, is exact as long as
 /// the records have overwritten padding.
 #[tokio::test]

@@ -113,19 +113,21 @@ pub(super) async fn step(context: &Context, StepArgs { process, stops_nothing, c
             return Ok(());
         }
     }
-    let report = look(context).await?;
-    let before = Condition::of(*process, &report);
-    let had_leader = report.leader.is_some();
+    let before = look(context).await?;
     if let [program, arguments @ ..] = &command[..] {
         let status = Command::new(program).args(arguments).status().with_context(|| format!("cannot run {program}"))?;
         ensure!(status.success(), "{program} failed for {process} ({status})");
     }
-    let is_back = |report: &StatusReport| Condition::of(*process, report).is_back(before, had_leader);
     ensure!(
-        comes_true(context, RETURN_TIMEOUT, is_back).await?,
+        comes_true(context, RETURN_TIMEOUT, |now| has_returned(*process, &before, now)).await?,
         "{process} is not ready; see 'bazaar status', and \"journalctl --unit 'bazaar-*'\" on its machine"
     );
     Ok(())
+}
+
+/// Whether `process` has come back, judged by the status from `before` its restart and the status `now`.
+fn has_returned(process: Name, before: &StatusReport, now: &StatusReport) -> bool {
+    Condition::of(process, now).is_back(Condition::of(process, before), before.leader.is_some())
 }
 
 async fn look(context: &Context) -> Result<StatusReport> {
@@ -160,6 +162,28 @@ mod tests {
             let found: Vec<_> =
                 order(conditions.into_iter().zip(names).collect()).iter().map(Name::to_string).collect();
             assert_eq!(found.join(" "), format!("{expected} catalog frontend"));
+        }
+    }
+
+    #[test]
+    fn a_rollout_goes_on_past_no_silent_process_and_past_an_unready_one_only_without_a_leader() {
+        let mut now = status::tests::degraded();
+        now.replicas[0].health.as_mut().unwrap().ready = false;
+        for leader in [None, Some(1)] {
+            let mut before = status::tests::degraded();
+            before.leader = leader;
+            for (silent, process, expected) in [
+                (vec![], Name::Replica(1), leader.is_none()),
+                (vec![], Name::Replica(2), false),
+                (vec![], Name::Replica(7), false),
+                (vec![], Name::Catalog, leader.is_none()),
+                (vec![Name::Catalog], Name::Catalog, false),
+                (vec![], Name::Frontend(1), leader.is_none()),
+                (vec![Name::Frontend(1)], Name::Frontend(1), false),
+            ] {
+                now.silent = silent;
+                assert_eq!(has_returned(process, &before, &now), expected, "{process}, leader {leader:?}");
+            }
         }
     }
 
