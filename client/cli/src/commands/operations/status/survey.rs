@@ -13,11 +13,12 @@ use bazaar_protocol::{
 };
 use bazaar_runtime::Caller;
 use futures::future::{join_all, join4};
+use tokio::time::timeout;
 
 use super::frontends::{self, FirstFrontend, FrontendRow};
 use crate::{
     api::{
-        admin::{Replica, catalog_frontends, ready},
+        admin::{LOOK_TIMEOUT, Replica, catalog_frontends, ready},
         health::{self, absence, reason, settled},
     },
     context::Context,
@@ -136,10 +137,11 @@ pub(super) fn digest_number(overview: &Overview) -> u64 {
     voting.map(|health| health.orders).filter(|orders| *orders > 0).min().unwrap_or(0)
 }
 
-/// Asks each replica that has responded for its digest over the orders up to `number`.
+/// Asks each replica that has responded for its digest over the orders up to `number`. That may read its disk, and the
+/// status must not wait long for one that hangs.
 async fn digests(replicas: &[Replica], overview: &Overview, number: u64) -> Vec<Option<String>> {
     let digests = replicas.iter().zip(overview.reports()).map(async |(replica, report)| match report.health {
-        Ok(_) => replica.digest(number).await.ok().map(|view| view.digest),
+        Ok(_) => Some(timeout(LOOK_TIMEOUT, replica.digest(number)).await.ok()?.ok()?.digest),
         Err(_) => None,
     });
     join_all(digests).await
