@@ -85,6 +85,15 @@ groups:
           summary: Replica {{ $labels.replica }} lags behind the leader
           description: It is slow, cut off or still catching up. Until it has caught up, a cluster of three cannot lose another replica. Check its disk and network.
           runbook_url: docs/guides/operations.md#troubleshooting
+      # One alert for all replicas, so that the restart of one does not begin the three days anew.
+      - alert: UpgradeNotFinalized
+        expr: max without (instance) (bazaar_order_awaits_finalizing) == 1
+        for: 3d
+        labels: { severity: warn }
+        annotations:
+          summary: An upgrade began three days ago and is not final
+          description: The new release's features and corrected rules are still off. Upgrade all processes and run `bazaar finalize`, or go back.
+          runbook_url: docs/guides/operations.md#troubleshooting
       - alert: ElectionsTooOften
         expr: changes(bazaar_order_term[10m]) > 5
         labels: { severity: warn }

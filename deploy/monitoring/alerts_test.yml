@@ -188,6 +188,18 @@ tests:
           - { labels: '{alertname="ReplicaDiverged",instance="r3"}', value: 1 }
           - { labels: '{alertname="ReplicaUnreliable",instance="r2"}', value: 1 }
 
+  - name: an upgrade is finalized on the fourth day, and a replica restarts before
+    interval: 4m
+    input_series:
+      - { series: 'bazaar_order_awaits_finalizing{instance="r1"}', values: '1x500 _x10 1x640 0x20' }
+      - { series: 'bazaar_order_awaits_finalizing{instance="r2"}', values: '1x700 _x10 1x440 0x20' }
+    promql_expr_test:
+      - { expr: 'count(ALERTS{alertname="UpgradeNotFinalized",alertstate="firing"})', eval_time: 71h, exp_samples: [] }
+      - expr: 'count(ALERTS{alertname="UpgradeNotFinalized",alertstate="firing"})'
+        eval_time: 73h
+        exp_samples: [{ labels: '{}', value: 1 }]
+      - { expr: 'count(ALERTS{alertname="UpgradeNotFinalized",alertstate="firing"})', eval_time: 78h, exp_samples: [] }
+
   - name: a certificate ends, and disks are full
     interval: 1m
     input_series:

@@ -5,6 +5,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use anyhow::{Context, Result, bail, ensure};
 use bazaar_protocol::{ClusterId, ReplicaId};
 use bazaar_runtime::backup::{FORMAT, Manifest};
+use bazaar_shop::version::{self, ClusterVersion};
 
 use crate::{raft::data_dir::DATA_FORMAT, snapshot_dir::SnapshotDir, state_machine::store::StateDb};
 
@@ -14,6 +15,7 @@ pub(crate) fn describe(checkpoint: &SnapshotDir, cluster_id: &ClusterId, replica
     let last_applied = db.position()?.last_applied.context("the checkpoint has no log position")?;
     let totals = db.totals()?;
     let events = totals.orders + db.other_events()?;
+    let cluster_version = cluster_version(&db)?;
     drop(db);
     Ok(Manifest {
         format: FORMAT,
@@ -27,8 +29,16 @@ pub(crate) fn describe(checkpoint: &SnapshotDir, cluster_id: &ClusterId, replica
         is_piped_recovery: false,
         taken_unix_s: SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs(),
         data_format: DATA_FORMAT,
+        cluster_version,
+        release: env!("CARGO_PKG_VERSION").into(),
         files: checkpoint.files().context("cannot read the checkpoint")?,
     })
+}
+
+/// The cluster version of a state. Fails if this binary does not support it.
+fn cluster_version(db: &StateDb) -> Result<ClusterVersion> {
+    // A state that has applied no command has stored none.
+    Ok(db.version()?.max(version::FIRST))
 }
 
 /// Checks that this binary can read the records in a backup.
@@ -42,7 +52,9 @@ pub(super) fn check_format(manifest: &Manifest) -> Result<()> {
 pub(super) fn check_content(unpacked: &SnapshotDir, manifest: &Manifest) -> Result<()> {
     check_format(manifest)?;
     let db = StateDb::open_read_only(&unpacked.path)?;
-    db.version()?;
+    // The CLI decides by the manifest whether a restore would finalize an upgrade.
+    let (found, stated) = (cluster_version(&db)?, manifest.cluster_version);
+    ensure!(found == stated, "corrupt: it has cluster version {found}, but its manifest says {stated}");
     let Some(last_applied) = db.position()?.last_applied else { bail!("corrupt: it has no log position") };
     let term = last_applied.leader_id.term;
     let index = last_applied.index;

@@ -286,6 +286,7 @@ fn a_corrupt_forged_too_new_or_too_large_backup_is_refused_and_leaves_nothing_be
         (with(Manifest { digest: Digest::default().to_string(), ..intact() }), "it has 30 orders"),
         (with(Manifest { index: ORDERS, ..intact() }), "it ends at log index 31"),
         (with(Manifest { data_format: DATA_FORMAT + 1, ..intact() }), "its data format is"),
+        (with(Manifest { cluster_version: 0, ..intact() }), "but its manifest says 0"),
         (with(Manifest { files: Vec::new(), ..intact() }), "cannot read"),
         (with(Manifest { files: vec![huge("a"), huge("b")], ..intact() }), "not enough free space"),
     ] {

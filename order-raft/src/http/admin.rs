@@ -10,7 +10,7 @@ use axum::{
 use bazaar_protocol::{
     ClusterId, ErrorKind,
     api::{
-        BootstrapStep, BootstrapView, Data, DigestView, InitialMember, MemberChange, Members,
+        BootstrapStep, BootstrapView, Data, DigestView, Finalized, InitialMember, MemberChange, Members,
         admin::{Finding, Inventory, InventoryStock, Transfer},
     },
     internal::{JoinReply, JoinRequest, RejoinReply, RejoinRequest},
@@ -59,6 +59,7 @@ pub fn routes(replica: Arc<Replica>, restorer: &Arc<Restorer>, tls: &Tls, auth: 
         .routes(routes!(snapshot))
         .routes(routes!(transfer))
         .routes(routes!(change_members))
+        .routes(routes!(finalize))
         .routes(routes!(bootstrap_step));
     let changes = auth.guard(|_| Some(Permission::Admin), changes);
     let changes = tls.only(|who| who == Identity::Operator, changes);
@@ -332,7 +333,7 @@ async fn members(State(replica): Shared) -> JsonResponse<Data<Members>> {
     JsonResponse(Data { data: replica.view.members() })
 }
 
-/// Add, promote or remove a member, or finalize an upgrade
+/// Add, promote or remove a member
 #[utoipa::path(
     post, path = "/admin/members", operation_id = "change_members", tag = "operations",
     request_body(
@@ -359,10 +360,33 @@ async fn change_members(
         MemberChange::Add { id, peers, .. } => requester.log(format_args!("add replica {id} at {peers:?}")),
         MemberChange::Promote { id } => requester.log(format_args!("promote replica {id}")),
         MemberChange::Remove { id } => requester.log(format_args!("remove replica {id}")),
-        MemberChange::Finalize {} => requester.log(format_args!("finalize the upgrade")),
         MemberChange::CheckStop { .. } => {}
     }
     Ok(JsonResponse(Data { data: replica.members.change_members(change).await? }))
+}
+
+/// Finalize an upgrade
+///
+/// Raises the cluster version to the newest one that the new release supports. The previous release cannot use the data
+/// afterwards. Send this to the leader; it is safe to repeat.
+///
+/// The leader refuses with `membership_conflict` unless it knows that every member, including the learners, runs the new
+/// release, and so do the frontends and the catalog that are connected to it.
+///
+/// It cannot know of a frontend or a catalog that is down or cut off, and such a process may run the previous release.
+/// Only `bazaar finalize` also checks that the whole cluster is healthy, and that the configuration and the frontend's
+/// URL name the same cluster. Prefer that command.
+#[utoipa::path(
+    post, path = "/admin/finalize", operation_id = "finalize_upgrade", tag = "operations",
+    responses((
+        status = 200, description = "The upgrade is final.", body = Data<Finalized>,
+        example = json!({"data": {"cluster_version": 2, "changed": true}}),
+    )),
+    extensions(("x-errors" = json!([LEADER_ERRORS, ErrorKind::MembershipConflict, ErrorKind::MembershipBusy]))),
+)]
+async fn finalize(State(replica): Shared, requester: Requester) -> Result<JsonResponse<Data<Finalized>>, ApiFailure> {
+    requester.log("finalize the upgrade");
+    Ok(JsonResponse(Data { data: replica.members.finalize().await? }))
 }
 
 /// Handles `POST /admin/join` on a replica that is already a member. The leader retries that request if the first

@@ -46,6 +46,7 @@ fn update_status(replica: &Replica) {
     CORRUPT_COPIES.gauge().set(health.corrupt_copies as f64);
     CORRUPT.gauge().set(f64::from(replica.condition.is_corrupt()));
     PROBLEMS.gauge().set(health.problems.len() as f64);
+    AWAITS_FINALIZING.gauge().set(f64::from(health.binary_version > health.cluster_version));
     OPEN_HOLDS.gauge().set(replica.state.open_holds() as f64);
     ORDERS.gauge().set(health.orders as f64);
     let leads = status.role == Role::Leader;

@@ -100,6 +100,20 @@ fn the_lab_shows_hits_misses_and_both_ways_to_catch_up() -> Result<()> {
 #[test]
 #[cfg_attr(not(feature = "jq"), ignore = "needs jq")]
 fn the_commands_of_the_guides_for_operators_work_twice_and_lose_no_order() -> Result<()> {
+    run_guides_for_operators("bazaar cluster start", pasted_again)
+}
+
+#[test]
+#[cfg_attr(not(feature = "jq"), ignore = "needs jq")]
+fn the_commands_of_the_guides_for_operators_work_with_tls_and_a_token() -> Result<()> {
+    // The situations use curl without credentials.
+    let start = r#"bazaar cluster start --secure; . data/cluster-credentials/env
+        curl() { command curl --cacert "$BAZAAR_CA" -H "Authorization: Bearer $BAZAAR_TOKEN" "${@/#http:/https:}"; }"#;
+    run_guides_for_operators(start, |_| String::new())
+}
+
+/// Runs each section on a new cluster, which the commands `start` create. `again` gives what follows its commands.
+fn run_guides_for_operators(start: &str, again: fn(&str) -> String) -> Result<()> {
     program("jq").context("jq not found (Debian: jq)")?;
     let mut text = String::new();
     for guide in ["operations.md", "stocks.md", "replicas.md", "backup.md"] {
@@ -112,9 +126,9 @@ fn the_commands_of_the_guides_for_operators_work_twice_and_lose_no_order() -> Re
     let [("", introduction), sections @ ..] = &sections[..] else { bail!("the introduction does not set the path") };
     for (heading, commands) in sections {
         let (_, before, after) = SITUATIONS.into_iter().find(|(known, ..)| known == heading).unwrap_or_default();
-        let again = pasted_again(commands);
+        let again = again(commands);
         let script = format!(
-            "{introduction}bazaar cluster start\nbazaar workload --requests 60\n\
+            "{introduction}{start}\nbazaar workload --requests 60\n\
              bazaar orders --limit 60 --output json | jq 'del(.cluster_id)' >orders.json\n\
              {before}\n{commands}{again}{after}\n\
              bazaar orders --limit 100 --output json | jq 'del(.cluster_id, (.orders[] | select(.account)))' | diff orders.json -\n\

@@ -105,7 +105,7 @@ const REPLICA_ADMIN: &[Rule] = &[
     RESTORE[0],
     RESTORE[1],
     (&["POST /admin/snapshot", "POST /admin/transfer"], &[Operator], Some(Admin)),
-    (&["POST /admin/members", "POST /admin/bootstrap"], &[Operator], Some(Admin)),
+    (&["POST /admin/members", "POST /admin/finalize", "POST /admin/bootstrap"], &[Operator], Some(Admin)),
     (&["POST /admin/join", "POST /admin/rejoin", "POST /admin/state", "GET /admin/read-index"], REPLICA, None),
 ];
 const JOINING_SERVICE: &[Rule] = &[

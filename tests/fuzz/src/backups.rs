@@ -184,6 +184,8 @@ fn manifest(contents: &Contents, index: u64) -> Manifest {
         is_piped_recovery: false,
         taken_unix_s: 1_000_000_000,
         data_format: bazaar_order_raft::raft::data_dir::DATA_FORMAT,
+        cluster_version: 1,
+        release: "0.1.0".into(),
         files: files.collect(),
     }
 }

@@ -88,14 +88,26 @@ impl RecordFile {
 /// Records by order number.
 pub type Records = BTreeMap<u64, Record>;
 
-/// Parses the text of a [`RecordFile`]. Returns the records of the last cluster in the file, and its id. Records of
-/// earlier clusters are dropped, because a cluster that was restored from a backup can reuse their order numbers.
-///
-/// A killed client can leave an incomplete last line, which is ignored. Any other invalid line is an error, and so are
-/// two different records with the same order number.
-pub fn parse_records(text: &str) -> Result<(Records, Option<ClusterId>)> {
+/// What a [`RecordFile`] contains.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct SavedRecords {
+    /// The records of the last cluster in the file.
+    pub records: Records,
+    /// That cluster, if the file names it.
+    pub cluster: Option<ClusterId>,
+    /// How many records belong to earlier clusters. They cannot be checked, because a cluster that was restored from a
+    /// backup can reuse their order numbers.
+    pub of_earlier_clusters: usize,
+    /// Whether the last line is incomplete, as a killed client can leave it.
+    pub is_cut_off: bool,
+}
+
+/// Parses the text of a [`RecordFile`]. Any invalid line except an incomplete last one is an error, and so are two
+/// different records with the same order number.
+pub fn parse_records(text: &str) -> Result<SavedRecords> {
     let mut records = Records::new();
     let mut cluster = None;
+    let mut of_earlier_clusters = 0;
     let complete = text.rfind('\n').map_or("", |end| &text[..end]);
     for (at, line) in complete.lines().enumerate().filter(|(_, line)| !line.is_empty()) {
         let line: SavedOrder<Record> =
@@ -104,7 +116,7 @@ pub fn parse_records(text: &str) -> Result<(Records, Option<ClusterId>)> {
         // A line without an id, as the tour writes it, belongs to the same cluster as the lines around it.
         if let Some(id) = cluster_id {
             if cluster.as_ref().is_some_and(|previous| *previous != id) {
-                records.clear();
+                of_earlier_clusters += std::mem::take(&mut records).len();
             }
             cluster = Some(id);
         }
@@ -115,7 +127,8 @@ pub fn parse_records(text: &str) -> Result<(Records, Option<ClusterId>)> {
         }
         records.insert(record.number, record);
     }
-    Ok((records, cluster))
+    let is_cut_off = !text[complete.len()..].trim().is_empty();
+    Ok(SavedRecords { records, cluster, of_earlier_clusters, is_cut_off })
 }
 
 #[cfg(test)]
@@ -182,7 +195,7 @@ mod tests {
         file.append(&record(1), Some("c".parse().unwrap())).unwrap();
         let mut text = std::fs::read_to_string(&path).unwrap();
         text.push_str("{\"number\":3,\"na");
-        let (records, cluster) = parse_records(&text).unwrap();
+        let SavedRecords { records, cluster, .. } = parse_records(&text).unwrap();
         assert_eq!(cluster.as_deref(), Some("c"));
         assert_eq!(records.into_values().collect::<Vec<_>>(), [record(1), record(2)]);
     }
@@ -196,7 +209,7 @@ mod tests {
             let file = RecordFile::open(&path).unwrap();
             file.append(&Record { stock_version, ..record(number) }, cluster.map(|id| id.parse().unwrap())).unwrap();
         }
-        let (records, cluster) = parse_records(&std::fs::read_to_string(&path).unwrap()).unwrap();
+        let SavedRecords { records, cluster, .. } = parse_records(&std::fs::read_to_string(&path).unwrap()).unwrap();
         assert_eq!(cluster.as_deref(), Some("restored-1"));
         assert_eq!(records.into_values().collect::<Vec<_>>(), [Record { stock_version: 99, ..record(2) }]);
     }
@@ -208,7 +221,7 @@ mod tests {
         for (cluster, number) in [(None, 1), (Some("c"), 2), (None, 3), (Some("c"), 4)] {
             RecordFile::open(&path).unwrap().append(&record(number), cluster.map(|id| id.parse().unwrap())).unwrap();
         }
-        let (records, cluster) = parse_records(&std::fs::read_to_string(&path).unwrap()).unwrap();
+        let SavedRecords { records, cluster, .. } = parse_records(&std::fs::read_to_string(&path).unwrap()).unwrap();
         assert_eq!((records.len(), cluster.as_deref()), (4, Some("c")));
     }
 

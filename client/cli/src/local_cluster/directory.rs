@@ -101,6 +101,12 @@ impl ClusterDirectory {
     pub(crate) fn clear(&self) -> Result<usize> {
         let mut directories = self.data_directories()?;
         for path in &directories {
+            // A lock that cannot be tested may be held.
+            if let Err(error) = File::open(path.join(LOCK))
+                && error.kind() != io::ErrorKind::NotFound
+            {
+                return Err(not_owner(path, "delete", &error));
+            }
             ensure!(!is_used(path), "cannot delete {}: {} uses it; stop that first", path.display(), user_of(path));
         }
         directories.extend(Some(self.credentials()).filter(|directory| directory.is_dir()));

@@ -65,6 +65,8 @@ fn manifest_of(contents: &Contents) -> Manifest {
         is_piped_recovery: false,
         taken_unix_s: 1_000_000_000,
         data_format: 2,
+        cluster_version: 1,
+        release: "0.1.0".into(),
         files: files.collect(),
     }
 }
@@ -217,4 +219,15 @@ proptest! {
         prop_assert_eq!(found.manifest, manifest_of(&contents));
         prop_assert_eq!(found.bytes, archive.len() as u64);
     }
+}
+
+#[test]
+fn a_manifest_says_which_releases_can_run_the_backup_and_its_text_is_safe_to_print() {
+    let first = manifest_of(&Contents::new());
+    assert_eq!(first.releases(), "every release can run it (cluster version 1, written by 0.1.0)");
+    let later = Manifest { cluster_version: 2, release: "0.2.0-rc.1+a".into(), ..first.clone() };
+    assert!(later.releases().contains("no release from before that upgrade can run it; release 0.2.0-rc.1+a, which"));
+    let parsed = |manifest: &Manifest| parse_manifest(&serde_json::to_vec(manifest).unwrap()).ok();
+    assert_eq!(parsed(&later), Some(later));
+    assert_eq!(parsed(&Manifest { release: "\u{1b}[2J".into(), ..first }), None);
 }

@@ -6,7 +6,11 @@ use axum::{
     http::{HeaderValue, Method, StatusCode, Version, header},
     response::{IntoResponse, Response},
 };
-use bazaar_protocol::{ApiError, ClusterId, ErrorKind, api::headers::CLUSTER_ID, internal::Protocol};
+use bazaar_protocol::{
+    ApiError, ClusterId, ErrorKind,
+    api::{RELEASE_TOO_OLD, headers::CLUSTER_ID},
+    internal::Protocol,
+};
 use bazaar_shop::version::{self, ClusterVersion};
 use bytes::Bytes;
 use hyper_util::rt::TokioIo;
@@ -93,9 +97,7 @@ impl<P: Protocol> Hello<P> {
     /// Fails with `invalid_request` if the dialer could not decode the messages of this `cluster` version.
     pub fn check_version(&self, cluster: ClusterVersion) -> Result<(), ApiError> {
         if self.binary_version < cluster {
-            return Err(ApiError::invalid(format!(
-                "this release is too old for cluster version {cluster}; upgrade it"
-            )));
+            return Err(ApiError::invalid(format!("{RELEASE_TOO_OLD} {cluster}; upgrade it")));
         }
         Ok(())
     }

@@ -29,6 +29,7 @@ const CHANGES: &[&str] = &[
     "POST /admin/snapshot",
     "POST /admin/transfer",
     "POST /admin/members",
+    "POST /admin/finalize",
     "POST /admin/bootstrap",
     "POST /admin/restore",
     "POST /admin/restore/backup",

@@ -1,7 +1,7 @@
 //! Who may join the cluster, how a leader steps down, and when a member must stop.
 
 use bazaar_protocol::{
-    api::{BootstrapPlan, BootstrapStep, MemberChange},
+    api::{BootstrapPlan, BootstrapStep, Finalized, MemberChange},
     internal::JoinRequest,
     status::events::EventDetails,
 };
@@ -166,12 +166,12 @@ async fn a_leader_that_cannot_finish_an_earlier_membership_change_still_notices_
 #[tokio::test]
 async fn an_upgrade_is_final_only_if_every_member_and_client_is_known_to_run_the_new_release() {
     let cluster = Cluster::start(2).await;
-    let finalize = || cluster.replica.members.change_members(MemberChange::Finalize {});
+    let finalize = || cluster.replica.members.finalize();
     let refusal = async || finalize().await.unwrap_err().message;
     let view = &cluster.node.view;
     wait_until("the followers have reported", || view.others().all(|id| view.peers.get(id).status().is_some())).await;
     let applied = cluster.state.applied_index();
-    finalize().await.unwrap();
+    assert_eq!(finalize().await.unwrap(), Finalized { cluster_version: NEWEST, changed: false });
 
     let connect = |name: &str, version| {
         let client = Arc::new((name.to_owned(), version));

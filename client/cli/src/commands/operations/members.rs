@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail, ensure};
 use bazaar_protocol::{
     ClusterId, ErrorKind, ReplicaId,
-    api::{Health, MemberChange, MemberView, Members, Role, restore::SwitchRequest},
+    api::{Finalized, Health, MemberChange, MemberView, Members, Role, restore::SwitchRequest},
     config::{ClusterConfig, ReplicaConfig},
     status::health::ClusterState,
 };
@@ -217,13 +217,21 @@ pub async fn finalize(context: &Context) -> Result<()> {
         ensure!(started.elapsed() < START_TIMEOUT, CliError::new(Exit::Refused, why));
         tokio::time::sleep(PAUSE).await;
     }
-    let members = cluster.change(&MemberChange::Finalize {}).await?;
-    let done = match cluster.ask_leader(Replica::health).await?.cluster_version {
-        version if version > before.cluster_version => format!("finalized the upgrade to cluster version {version}"),
-        version => format!("the cluster has version {version}, the newest that its servers support; nothing changed"),
-    };
-    context.printer.print(&Changed { done, steps: Vec::new(), members });
+    let Finalized { cluster_version, .. } = cluster.ask_leader(Replica::finalize).await?;
+    // If a response was lost, the retry has found nothing left to change.
+    context.printer.print(&Finalized { cluster_version, changed: cluster_version > before.cluster_version });
     Ok(())
+}
+
+impl Report for Finalized {
+    fn to_text(&self, _colour: bool) -> String {
+        let version = self.cluster_version;
+        if self.changed {
+            format!("finalized the upgrade to cluster version {version}")
+        } else {
+            format!("the cluster has version {version}, the newest that its servers support; nothing changed")
+        }
+    }
 }
 
 /// Does the same as `bazaar members replace ID`. The replica must already be running with an empty data directory.
@@ -428,7 +436,7 @@ impl Cluster {
                 },
             };
             if began.elapsed() > CHANGE_TIMEOUT || had_leader_at.elapsed() > OUTAGE_TIMEOUT {
-                let message = format!("cannot change the membership: {why}; see {}", hint::quoted("status"));
+                let message = format!("no leader has carried out the request: {why}; see {}", hint::quoted("status"));
                 bail!(CliError::new(Exit::Unavailable, message));
             }
             if !has_noted && began.elapsed() > NOTE_PERIOD {

@@ -6,7 +6,7 @@
 use super::{Absence, Blocker, CatalogProblem, FrontendReport, Overview, Process};
 use crate::{
     ClusterId, ReplicaId,
-    api::{Health, LOST_CLUSTER_HINT, Role},
+    api::{Health, LOST_CLUSTER_HINT, RELEASE_TOO_OLD, Role},
 };
 
 /// Something that the operator should do. Steps sort in the order in which to take them.
@@ -26,6 +26,8 @@ pub enum NextStep {
     Start(Vec<Process>),
     /// Install the newer release that has written this replica's data.
     Upgrade(ReplicaId),
+    /// Install the new release for this frontend or catalog, because the upgrade is final.
+    UpgradeClient(Process),
     /// Create the cluster, because all data directories are empty.
     Init,
     /// Restore the previous cluster's data, or abandon that cluster.
@@ -115,6 +117,13 @@ fn bring_back(overview: &Overview, catalog: Option<&CatalogProblem>, frontends: 
         .extend(frontends.iter().filter_map(|it| Some((Process::Frontend(it.address.clone()), it.absence.as_ref()?))));
     let mut steps: Vec<_> = overview.healths().filter(|it| it.isolated).map(|it| NextStep::Heal(it.id)).collect();
     steps.extend(overview.healths().filter(|it| it.outdated).map(|it| NextStep::Upgrade(it.id)));
+    let is_too_old = |reason: &str| reason.contains(RELEASE_TOO_OLD);
+    if matches!(catalog, Some(CatalogProblem::NotReady(reason)) if is_too_old(reason)) {
+        steps.push(NextStep::UpgradeClient(Process::Catalog));
+    }
+    // A frontend that still trades only quotes the catalog.
+    let old = frontends.iter().filter(|it| !it.accepts_trades && it.problem.as_deref().is_some_and(is_too_old));
+    steps.extend(old.map(|it| NextStep::UpgradeClient(Process::Frontend(it.address.clone()))));
     let foreign = frontends.iter().filter(|it| it.is_foreign);
     steps.extend(foreign.map(|it| NextStep::RestartForeign(Process::Frontend(it.address.clone()))));
     let mut stopped = Vec::new();
@@ -175,6 +184,9 @@ impl NextStep {
             Self::Start(processes) => format!("start {}", processes.iter().map(name).collect::<Vec<_>>().join(", ")),
             Self::Upgrade(id) => {
                 format!("upgrade {} again, or read \"Go back\" in docs/guides/operations.md", replica(id))
+            }
+            Self::UpgradeClient(process) => {
+                format!("{} runs a release from before the finalized upgrade; upgrade it", name(process))
             }
             Self::Finalize => {
                 "you can still go back; once all processes run the new release and you keep it, finalize the upgrade"

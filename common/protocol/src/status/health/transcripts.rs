@@ -240,3 +240,22 @@ fn the_advice_matches_the_transcripts() {
     }
     assert_eq!(text.len(), frozen.len(), "the states have changed");
 }
+
+#[test]
+fn a_frontend_or_catalog_that_is_too_old_is_told_to_upgrade() {
+    let overview = Overview::new((1..=3).map(|id| HEALTHY.report(id, Works)).collect());
+    let refusal =
+        "most replicas reject this process (replica 1: this release is too old for cluster version 2; upgrade it)";
+    let old = FrontendReport::new("a:1", Some(refusal.into()));
+    let quoting = FrontendReport { accepts_trades: true, ..old.clone() };
+    let old_catalog = CatalogProblem::NotReady(refusal.into());
+    let frontend = || Process::Frontend("a:1".into());
+    for (catalog, report, expected) in [
+        (None, &old, vec![frontend()]),
+        (Some(&old_catalog), &quoting, vec![Process::Catalog]),
+        (Some(&old_catalog), &old, vec![Process::Catalog, frontend()]),
+    ] {
+        let steps = assess(&overview, catalog, std::slice::from_ref(report), Audience::Operator).next_steps;
+        assert_eq!(steps, Vec::from_iter(expected.into_iter().map(NextStep::UpgradeClient)));
+    }
+}

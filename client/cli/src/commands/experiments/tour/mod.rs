@@ -193,7 +193,7 @@ struct TourReport {
 impl Report for TourReport {
     fn to_text(&self, _colour: bool) -> String {
         let mut text = String::from("\n== Results\n");
-        for Row { name, passed, details } in &self.guarantees {
+        for Row { name, passed, details, .. } in &self.guarantees {
             text += &if *passed { format!("PASS  {name}\n") } else { format!("FAIL  {name}: {details}\n") };
         }
         self.next.iter().fold(text.trim_end().into(), |text, next| format!("{text}\n\n== What to try next\n{next}"))
@@ -245,7 +245,7 @@ impl Tour<'_> {
     /// Records whether a guarantee held, for the table at the end of the tour. `details` says what was
     /// observed.
     fn guarantee(&mut self, name: &str, passed: bool, details: String) {
-        self.guarantees.push(Row { name: name.to_owned(), passed, details });
+        self.guarantees.push(Row { name: name.to_owned(), passed, details, unchecked: None });
     }
 
     /// The command line that a user would type to run `bazaar` with these arguments on this cluster. It has `--config`

@@ -44,10 +44,11 @@ use crate::{
     api::admin::Replica,
     context::Context,
     output::{
-        Report, counted,
+        COLUMNS, Report, counted,
         exit::{CliError, Exit},
         hint, table,
         terminal::{Format, print_note},
+        wrapped,
     },
 };
 
@@ -61,6 +62,9 @@ Examples:
 
 A backup contains every order and stock change acknowledged before the command started; otherwise the command fails. \
 It therefore needs a leader with a quorum. If the quorum is permanently lost, see 'bazaar recover'.";
+
+/// How far this program can verify a backup. Only a replica can open the database in it.
+const CHECKSUMS_ONLY: &str = "its checksums are correct; a restore also verifies its orders against the digest";
 
 #[derive(Debug, Args)]
 #[command(subcommand_negates_reqs = true)]
@@ -81,7 +85,7 @@ pub struct BackupArgs {
 
 #[derive(Debug, Subcommand)]
 enum BackupCommand {
-    /// Verify a backup and show its contents.
+    /// Verify a backup's checksums, and show its contents and which releases can run it.
     #[command(after_help = "Examples:\n  bazaar backup inspect orders.backup")]
     Inspect {
         /// The backup file, or - for stdin.
@@ -126,7 +130,8 @@ impl Report for BackupReport {
         for file in &manifest.files {
             files.add_row([file.name.clone(), file.bytes.to_string(), format!("{:08x}", file.crc32)]);
         }
-        format!("{}\n\n{}", main.trim_fmt(), files.trim_fmt())
+        let notes = [manifest.releases(), CHECKSUMS_ONLY.into()].map(|note| wrapped(&note, COLUMNS)).join("\n");
+        format!("{}\n\n{}\n\n{notes}", main.trim_fmt(), files.trim_fmt())
     }
 }
 

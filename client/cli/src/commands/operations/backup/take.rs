@@ -301,6 +301,8 @@ mod tests {
             is_piped_recovery: false,
             taken_unix_s: 5,
             data_format: 6,
+            cluster_version: 1,
+            release: "0.1.0".into(),
             files: Vec::new(),
         };
         let directory = tempfile::tempdir().unwrap();

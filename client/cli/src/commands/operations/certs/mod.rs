@@ -184,16 +184,26 @@ pub fn run(context: &Context, args: &CertsArgs) -> Result<()> {
 
 /// Gives every configured process a new certificate. Creates the CA if `dir` has none.
 pub(super) fn provide(config: &ClusterConfig, dir: &Path) -> Result<()> {
-    // A frontend that listens on all addresses has no host name in the configuration. Local clients reach it through
-    // loopback, so make the certificates valid for the loopback names too.
-    let hosts = ["localhost", "127.0.0.1", "::1"].map(str::to_owned).to_vec();
-    let args = IssueArgs { directory: DirectoryArgs { dir: dir.to_owned() }, hosts, days: DAYS_DEFAULT };
+    let args = local_args(dir);
     if dir.join(CA_KEY).exists() {
         renew(config, &args)?;
     } else {
         init(config, &args)?;
     }
     Ok(())
+}
+
+/// Whether `dir` has all that [`provide`] would issue for this configuration.
+pub(super) fn is_provided(config: &ClusterConfig, dir: &Path) -> bool {
+    is_complete(config, &local_args(dir))
+}
+
+/// How to issue the certificates of a local cluster.
+fn local_args(dir: &Path) -> IssueArgs {
+    // A frontend that listens on all addresses has no host name in the configuration. Local clients reach it through
+    // loopback, so make the certificates valid for the loopback names too.
+    let hosts = ["localhost", "127.0.0.1", "::1"].map(str::to_owned).to_vec();
+    IssueArgs { directory: DirectoryArgs { dir: dir.to_owned() }, hosts, days: DAYS_DEFAULT }
 }
 
 /// Whether `init` would be a no-op: the CA exists, and every subject has a key and a certificate for all

@@ -25,7 +25,7 @@ use std::{
 
 use anyhow::{Context as _, Result, bail};
 use audit::OrderAudit;
-use bazaar_protocol::{Address, ClusterId, config::ReadConsistency, limits::PAGE_ORDERS_MAX};
+use bazaar_protocol::{Address, config::ReadConsistency, limits::PAGE_ORDERS_MAX};
 use clap::Args;
 use futures::future::{join, join_all};
 use replicas::OrderCounts;
@@ -41,8 +41,9 @@ use crate::{
         health::{must_be_connected, overview, voters},
     },
     context::Context,
-    load::record::{Records, parse_records},
+    load::record::{SavedRecords, parse_records},
     output::{
+        counted,
         exit::{CliError, Exit, Failure},
         hint,
         verdicts::{CheckReport, Row},
@@ -87,14 +88,16 @@ pub async fn run(context: &Context, args: CheckArgs) -> Result<()> {
 /// Runs all checks.
 pub async fn rows(context: &Context, args: &CheckArgs) -> Result<Vec<Row>> {
     let config = context.cluster()?;
-    let (mut records, recorded_cluster) =
-        args.records.as_deref().map_or_else(|| Ok((Records::new(), None)), read_records)?;
+    let saved = args.records.as_deref().map(read_records).transpose()?;
+    let records_row = saved.as_ref().and_then(unchecked_records_row);
+    let SavedRecords { mut records, cluster: recorded_cluster, .. } = saved.unwrap_or_default();
     let frontend = &context.frontend;
     let all = voters(Replica::all(&config, frontend.caller())).await;
     let counts = order_counts(frontend, &all).await?;
     let reachable: Vec<Replica> =
         all.iter().zip(&counts).filter(|(_, (_, count))| count.is_ok()).map(|(replica, _)| replica.clone()).collect();
     let mut rows = vec![replicas::reachable_row(&counts, args.allow_unreachable)];
+    rows.extend(records_row);
 
     // This read shows whether the cluster is available, so that no later step waits for it again. Retries bridge an
     // election, which cannot succeed while most replicas are down. One attempt is still worthwhile: the frontend may
@@ -165,8 +168,22 @@ fn unreadable_row(frontend: &Frontend, last: u64, failure: &Failure) -> Row {
     )
 }
 
-/// Reads a file that `bazaar workload --records` has written. Returns its orders and the id of their cluster.
-fn read_records(path: &Path) -> Result<(Records, Option<ClusterId>)> {
+/// The row that says which of the records cannot be checked. `None` if the file has some, and all can be.
+fn unchecked_records_row(saved: &SavedRecords) -> Option<Row> {
+    let SavedRecords { records, of_earlier_clusters, is_cut_off, .. } = saved;
+    let left_out = [
+        (*of_earlier_clusters > 0)
+            .then(|| format!("{} from before a restore or a reset", counted(*of_earlier_clusters as u64, "record"))),
+        is_cut_off.then(|| "1 incomplete record".into()),
+        records.is_empty().then(|| "acknowledged orders, because the file has none".into()),
+    ];
+    let unchecked = left_out.into_iter().flatten().reduce(|all, next| format!("{all}; {next}"))?;
+    let details = format!("{} can be checked", records.len());
+    Some(Row { unchecked: Some(unchecked), ..Row::pass("records can be read", details) })
+}
+
+/// Reads a file that `bazaar workload --records` has written.
+fn read_records(path: &Path) -> Result<SavedRecords> {
     let shown = path.display();
     if matches!(path.try_exists(), Ok(false)) {
         let workload = hint::command("workload").arguments(format!("--records {}", hint::path_word(path)));
@@ -247,5 +264,29 @@ async fn read_stocks(frontend: &Frontend, catalog: &Address, reachable: &[Replic
         replicas: read_inventories(reachable).await,
         catalog: catalog.map(|(stocks, _)| stocks).map_err(|failure| failure.to_string()),
         frontend: frontend.map(|reply| reply.data).map_err(|failure| failure.to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn records_that_cannot_be_checked_are_counted() {
+        let line = |number, cluster| {
+            let order = r#""name":"A","type":"buy","quantity":1,"stock_version":2,"key":"k""#;
+            format!("{{\"number\":{number},{order},\"cluster_id\":\"{cluster}\"}}\n")
+        };
+        let [first, second, restored] = [line(1, "a"), line(2, "a"), line(1, "b")];
+        for (text, expected) in [
+            (format!("{first}{second}"), None),
+            (format!("{first}{second}{restored}"), Some("2 records from before a restore or a reset")),
+            (format!("{first}{restored}{second}"), Some("2 records from before a restore or a reset")),
+            (format!("{first}{}", &second[..9]), Some("1 incomplete record")),
+            (String::new(), Some("acknowledged orders, because the file has none")),
+        ] {
+            let row = unchecked_records_row(&parse_records(&text).unwrap());
+            assert_eq!(row.and_then(|row| row.unchecked).as_deref(), expected, "{text}");
+        }
     }
 }

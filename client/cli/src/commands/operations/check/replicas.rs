@@ -43,7 +43,11 @@ pub fn reachable_row(counts: &OrderCounts, allow_unreachable: bool) -> Row {
     let text = format!("{} of {}", counts.len() - missing.len(), counts.len());
     let text = if missing.is_empty() { text } else { format!("{text}; {}", missing.join(", ")) };
     let enough = missing.is_empty() || (allow_unreachable && missing.len() < counts.len());
-    if enough { Row::pass(NAME, text) } else { Row::fail(NAME, text) }
+    if !enough {
+        return Row::fail(NAME, text);
+    }
+    let unchecked = (!missing.is_empty()).then(|| format!("{} of {} replicas", missing.len(), counts.len()));
+    Row { unchecked, ..Row::pass(NAME, text) }
 }
 
 /// The counts of the replicas that responded.

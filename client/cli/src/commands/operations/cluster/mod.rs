@@ -179,6 +179,7 @@ async fn dispatch(context: &Context, cluster: &LocalArgs, command: ClusterComman
             let Name::Replica(id) = cluster.resolve(name).await? else {
                 bail!(CliError::new(Exit::Usage, "only a replica can be replaced"))
             };
+            secure::follow_configuration(&cluster).await?;
             replace::replace(&cluster, id).await
         }
         ClusterCommand::Logs { name, follow } => {
@@ -199,7 +200,11 @@ async fn dispatch(context: &Context, cluster: &LocalArgs, command: ClusterComman
             let cluster = cluster.open(context)?.connected()?;
             context.printer.wait_for("the snapshots", cluster.compact()).await.map(print)
         }
-        ClusterCommand::Restart { name: Some(name) } => act(&cluster.open(context)?, Verb::Restart, name).await,
+        ClusterCommand::Restart { name: Some(name) } => {
+            let cluster = cluster.open(context)?;
+            secure::follow_configuration(&cluster).await?;
+            act(&cluster, Verb::Restart, name).await
+        }
         ClusterCommand::Stop { name: None } => stop(&cluster.select(context)?).await.map(print),
         ClusterCommand::Reset { yes } => reset(&cluster.select(context)?, yes).await.map(print),
     }

@@ -15,7 +15,10 @@ use crate::{
         },
         tokens,
     },
-    local_cluster::credentials::{TOKEN_FILE, TOKENS_FILE, VARIABLES_FILE},
+    local_cluster::{
+        LocalCluster,
+        credentials::{TOKEN_FILE, TOKENS_FILE, VARIABLES_FILE},
+    },
     output::hint::{self, path_word},
 };
 
@@ -54,6 +57,20 @@ pub(super) fn prepare(directory: &Path, config: &ClusterConfig) -> Result<()> {
          export BAZAAR_TOKEN=\"$(cat {path}/{TOKEN_FILE})\"\n"
     );
     files::replace(&[NewFile::secret(directory.join(VARIABLES_FILE), variables)])
+}
+
+/// Reissues the certificates of a secure cluster if its configuration has gained a replica or a host. Call this before
+/// starting a single process. Those that are running load their new files by themselves.
+pub(super) async fn follow_configuration(cluster: &LocalCluster) -> Result<()> {
+    let directory = cluster.directory.credentials();
+    if directory.exists() {
+        let config = cluster.context.cluster()?;
+        let _lock = cluster.directory.lock().await?;
+        if !certs::is_provided(&config, &directory) {
+            certs::provide(&config, &directory)?;
+        }
+    }
+    Ok(())
 }
 
 /// Tells the user how to load the credentials, with some commands to try. The text does not contain the token, because

@@ -10,6 +10,7 @@ use bazaar_protocol::{
     },
     config::ReplicaConfig,
 };
+use bazaar_shop::version::ClusterVersion;
 
 /// More baskets than a cluster can create in a millisecond. A restored cluster starts its basket ids at its creation
 /// time in Unix milliseconds times this number, which is above all earlier ids. Such ids are exact as JSON numbers until
@@ -31,6 +32,10 @@ pub(super) struct Seen {
     pub(super) orders: u64,
     /// Whether a newer release has written its data.
     pub(super) is_outdated: bool,
+    /// The version of its cluster, if it runs Raft.
+    pub(super) cluster_version: Option<ClusterVersion>,
+    /// The newest cluster version that its release supports.
+    pub(super) binary_version: ClusterVersion,
     /// Another cluster that the catalog or a frontend expects at its address.
     pub(super) expected_cluster: Option<ClusterId>,
 }
@@ -59,6 +64,35 @@ pub(super) enum Refusal {
     OldVotersRemain(Vec<ReplicaId>),
     /// The operator has not agreed to discard the orders of these clusters.
     NoConsent(BTreeSet<ClusterId>),
+}
+
+/// Why the cluster version of a backup rules out its restore.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum VersionConflict {
+    /// These replicas run a release that does not support it.
+    OldReplicas(Vec<ReplicaId>),
+    /// The cluster has this lower version, so the restore would finalize an upgrade.
+    NotFinalized(ClusterVersion),
+}
+
+/// Checks that the replicas can run a backup of the cluster `origin` that has this cluster `version`, and that its
+/// restore would not finalize an upgrade. Only `bazaar finalize` does that, because it checks all processes first.
+///
+/// Replicas that are empty, corrupt or outdated know no version. If no other replica does, no cluster is left that
+/// could go back to an earlier release, and the restore may go ahead.
+pub(super) fn check_version(seen: &[Seen], origin: &ClusterId, version: ClusterVersion) -> Result<(), VersionConflict> {
+    let old: Vec<_> = seen.iter().filter(|it| it.binary_version < version).map(|it| it.view.id).collect();
+    if !old.is_empty() {
+        return Err(VersionConflict::OldReplicas(old));
+    }
+    // A replica of an older cluster has missed a restore, and says nothing about the present one.
+    let known = seen.iter().filter_map(|it| Some((it.view.cluster_id.as_ref()?, it.cluster_version?)));
+    match known.max_by_key(|(id, reached)| (id.restored_at_ms(), *reached)) {
+        // The backup shows that this very cluster was finalized. Its survivors had not applied that, and never will.
+        Some((id, _)) if id == origin && !has_quorum(seen, origin) => Ok(()),
+        Some((_, reached)) if reached < version => Err(VersionConflict::NotFinalized(reached)),
+        _ => Ok(()),
+    }
 }
 
 /// Decides how to restore the backup with the id `backup`. `configured` lists all replicas, and `seen` those that
@@ -99,11 +133,16 @@ pub(super) fn choose(
 /// Whether a recovery with this many `orders` of the cluster `origin` may lack some that its replicas have acknowledged,
 /// or will acknowledge before they switch. That is so if one has more already, or if they still have a quorum.
 pub(super) fn is_overtaken(seen: &[Seen], origin: &ClusterId, orders: u64) -> bool {
-    let members = || seen.iter().filter(|it| it.view.cluster_id.as_ref() == Some(origin));
+    seen.iter().any(|it| it.view.cluster_id.as_ref() == Some(origin) && it.orders > orders) || has_quorum(seen, origin)
+}
+
+/// Whether a majority of the voters of this `cluster` runs Raft.
+fn has_quorum(seen: &[Seen], cluster: &ClusterId) -> bool {
+    let members = || seen.iter().filter(|it| it.view.cluster_id.as_ref() == Some(cluster));
     let running = |voters: &[ReplicaId]| {
         members().filter(|it| it.voters.contains(&it.view.id) && voters.contains(&it.view.id)).count()
     };
-    members().any(|it| it.orders > orders || running(&it.voters) > it.voters.len() / 2)
+    members().any(|it| running(&it.voters) > it.voters.len() / 2)
 }
 
 /// The plan of an earlier run with this backup, if it has or can get a majority. Its cluster may have taken trades
@@ -185,12 +224,20 @@ mod tests {
 
     fn empty(id: ReplicaId) -> Seen {
         let view = RestoreView { id, cluster_id: None, upload: None, switched: None };
-        Seen { view, voters: Vec::new(), orders: 0, is_outdated: false, expected_cluster: None }
+        Seen {
+            view,
+            voters: Vec::new(),
+            orders: 0,
+            is_outdated: false,
+            cluster_version: None,
+            binary_version: 2,
+            expected_cluster: None,
+        }
     }
 
     fn member(id: ReplicaId, cluster: &str) -> Seen {
         let view = RestoreView { cluster_id: Some(cluster.parse().unwrap()), ..empty(id).view };
-        Seen { view, voters: vec![1, 2, 3], orders: 0, is_outdated: false, expected_cluster: None }
+        Seen { view, voters: vec![1, 2, 3], cluster_version: Some(1), ..empty(id) }
     }
 
     fn old(id: ReplicaId) -> Seen {
@@ -262,6 +309,32 @@ mod tests {
         ] {
             let consent: Vec<ClusterId> = consent.split_whitespace().map(|id| id.parse().unwrap()).collect();
             assert_eq!(choose(&[1, 2, 3], &seen, backup, &consent), expected, "{what}");
+        }
+    }
+
+    #[test]
+    fn a_restore_neither_finalizes_an_upgrade_nor_gives_a_replica_what_it_cannot_run() {
+        use VersionConflict::*;
+        let finalized = |seen| Seen { cluster_version: Some(2), ..seen };
+        let not_upgraded = |seen| Seen { binary_version: 1, ..seen };
+        let corrupt = |seen| Seen { cluster_version: None, ..seen };
+        let [first, second] = [1, 2].map(|time_ms| ClusterId::restored(time_ms, 0));
+        for (what, seen, version, expected) in [
+            ("the same version", vec![member(1, "other"), member(2, "other")], 1, Ok(())),
+            ("going back", vec![finalized(old(1)), finalized(old(2))], 1, Ok(())),
+            ("going back after a downgrade", vec![not_upgraded(corrupt(old(1))), not_upgraded(empty(2))], 1, Ok(())),
+            ("the wrong backup for that", vec![not_upgraded(corrupt(old(1))), empty(2)], 2, Err(OldReplicas(vec![1]))),
+            ("a cluster that has gone back", vec![member(1, &first), member(2, &first)], 2, Err(NotFinalized(1))),
+            ("one replica knows its version", vec![member(1, &first), empty(2)], 2, Err(NotFinalized(1))),
+            ("one has missed that", vec![finalized(old(1)), member(2, &first)], 2, Err(NotFinalized(1))),
+            ("finalized again, and one lags", vec![member(1, &first), finalized(member(2, &first))], 2, Ok(())),
+            ("a survivor that had not applied the finalizing", vec![old(1), empty(2)], 2, Ok(())),
+            ("disks rolled back to before the finalizing", vec![old(1), old(2)], 2, Err(NotFinalized(1))),
+            ("a rerun after one has switched", vec![member(1, &first), finalized(member(2, &second))], 2, Ok(())),
+            ("all disks are lost", vec![empty(1), empty(2)], 2, Ok(())),
+            ("all disks are corrupt", vec![corrupt(member(1, &first)), corrupt(member(2, &first))], 2, Ok(())),
+        ] {
+            assert_eq!(check_version(&seen, &"old".parse().unwrap(), version), expected, "{what}");
         }
     }
 
