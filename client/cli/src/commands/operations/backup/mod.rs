@@ -131,7 +131,7 @@ impl Report for BackupReport {
             files.add_row([file.name.clone(), file.bytes.to_string(), format!("{:08x}", file.crc32)]);
         }
         let notes = [manifest.releases(), CHECKSUMS_ONLY.into()].map(|note| wrapped(&note, COLUMNS)).join("\n");
-        format!("{}\n\n{}\n\n{notes}", main.trim_fmt(), files.trim_fmt())
+        format!("{}\n\n{notes}\n\n{}", main.trim_fmt(), files.trim_fmt())
     }
 }
 

@@ -10,7 +10,7 @@ use bazaar_protocol::{
     },
     config::ReplicaConfig,
 };
-use bazaar_shop::version::ClusterVersion;
+use bazaar_shop::version::{ClusterVersion, FIRST};
 
 /// More baskets than a cluster can create in a millisecond. A restored cluster starts its basket ids at its creation
 /// time in Unix milliseconds times this number, which is above all earlier ids. Such ids are exact as JSON numbers until
@@ -73,14 +73,21 @@ pub(super) enum VersionConflict {
     OldReplicas(Vec<ReplicaId>),
     /// The cluster has this lower version, so the restore would finalize an upgrade.
     NotFinalized(ClusterVersion),
+    /// Only a silent replica could tell the version of this cluster, which has run here.
+    Unknown(ClusterId),
 }
 
 /// Checks that the replicas can run a backup of the cluster `origin` that has this cluster `version`, and that its
 /// restore would not finalize an upgrade. Only `bazaar finalize` does that, because it checks all processes first.
 ///
-/// Replicas that are empty, corrupt or outdated know no version. If no other replica does, no cluster is left that
-/// could go back to an earlier release, and the restore may go ahead.
-pub(super) fn check_version(seen: &[Seen], origin: &ClusterId, version: ClusterVersion) -> Result<(), VersionConflict> {
+/// Replicas that are empty, corrupt or outdated know no version. If all `configured` ones are like that, no cluster is
+/// left that could go back to an earlier release, and the restore may go ahead.
+pub(super) fn check_version(
+    configured: usize,
+    seen: &[Seen],
+    origin: &ClusterId,
+    version: ClusterVersion,
+) -> Result<(), VersionConflict> {
     let old: Vec<_> = seen.iter().filter(|it| it.binary_version < version).map(|it| it.view.id).collect();
     if !old.is_empty() {
         return Err(VersionConflict::OldReplicas(old));
@@ -91,6 +98,10 @@ pub(super) fn check_version(seen: &[Seen], origin: &ClusterId, version: ClusterV
         // The backup shows that this very cluster was finalized. Its survivors had not applied that, and never will.
         Some((id, _)) if id == origin && !has_quorum(seen, origin) => Ok(()),
         Some((_, reached)) if reached < version => Err(VersionConflict::NotFinalized(reached)),
+        None if seen.len() < configured && version > FIRST => {
+            let mut remembered = seen.iter().flat_map(|it| [&it.view.cluster_id, &it.expected_cluster]).flatten();
+            remembered.find(|id| *id != origin).map_or(Ok(()), |id| Err(VersionConflict::Unknown(id.clone())))
+        }
         _ => Ok(()),
     }
 }
@@ -318,6 +329,7 @@ mod tests {
         let finalized = |seen| Seen { cluster_version: Some(2), ..seen };
         let not_upgraded = |seen| Seen { binary_version: 1, ..seen };
         let corrupt = |seen| Seen { cluster_version: None, ..seen };
+        let expecting = |cluster: &str, id| Seen { expected_cluster: cluster.parse().ok(), ..empty(id) };
         let [first, second] = [1, 2].map(|time_ms| ClusterId::restored(time_ms, 0));
         for (what, seen, version, expected) in [
             ("the same version", vec![member(1, "other"), member(2, "other")], 1, Ok(())),
@@ -331,10 +343,13 @@ mod tests {
             ("a survivor that had not applied the finalizing", vec![old(1), empty(2)], 2, Ok(())),
             ("disks rolled back to before the finalizing", vec![old(1), old(2)], 2, Err(NotFinalized(1))),
             ("a rerun after one has switched", vec![member(1, &first), finalized(member(2, &second))], 2, Ok(())),
-            ("all disks are lost", vec![empty(1), empty(2)], 2, Ok(())),
-            ("all disks are corrupt", vec![corrupt(member(1, &first)), corrupt(member(2, &first))], 2, Ok(())),
+            ("all disks and a host are lost", vec![empty(1), empty(2)], 2, Ok(())),
+            ("the catalog remembers the backup's cluster", vec![expecting("old", 1), empty(2)], 2, Ok(())),
+            ("only a silent one could tell", vec![expecting(&first, 1), empty(2)], 2, Err(Unknown(first.clone()))),
+            ("no version is lower than the first", vec![expecting(&first, 1), empty(2)], 1, Ok(())),
+            ("all disks are corrupt", [1, 2, 3].map(|id| corrupt(member(id, &first))).into(), 2, Ok(())),
         ] {
-            assert_eq!(check_version(&seen, &"old".parse().unwrap(), version), expected, "{what}");
+            assert_eq!(check_version(3, &seen, &"old".parse().unwrap(), version), expected, "{what}");
         }
     }
 
