@@ -37,7 +37,7 @@ const HEALTH_TIMEOUT: Duration = Duration::from_millis(400);
 /// Timeout of requests for the Raft state.
 const DETAILS_TIMEOUT: Duration = Duration::from_millis(800);
 
-/// Number of events kept per replica: enough for the failovers that are shown.
+/// Number of events kept per replica: enough for the incidents that are shown.
 const EVENTS_KEPT_MAX: usize = 200;
 
 /// Addresses of a replica.
@@ -131,8 +131,7 @@ impl Collector {
         let members = of_leader.map(|raft| raft.membership.members.clone()).unwrap_or_default();
         self.remember(&replicas, &members);
         let at_unix_ms = unix_ms();
-        let failovers = history::failovers(&replicas, &self.outages());
-        let catch_ups = history::catch_ups(&replicas, &failovers);
+        let incidents = history::incidents(&replicas, overview.ready_leader().is_some(), &self.outages());
         let mut frontends = frontends::find(&overview, at_catalog.as_deref().ok());
         // Add this frontend's own report if it has a problem, or if no known frontend takes trades. It knows its own
         // state sooner than the replicas do.
@@ -159,8 +158,7 @@ impl Collector {
             replicas,
             catalog_problem,
             knows_leader,
-            failovers,
-            catch_ups,
+            incidents,
             warnings: warnings(&overview, control.is_some()),
         }
     }

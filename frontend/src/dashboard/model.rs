@@ -7,8 +7,9 @@ use bazaar_protocol::{
     api::{Health, Role},
     status::{
         events::RaftEvent,
-        failover::{CatchUp, Failover, UnixMs},
+        failover::UnixMs,
         health::{Absence, CatalogProblem, ClusterHealth},
+        incidents::Incident,
         raft_view::RaftView,
     },
 };
@@ -34,10 +35,8 @@ pub(crate) struct View {
     pub(crate) knows_leader: bool,
     /// The replica to which this frontend sends trades.
     pub(crate) route: Option<ReplicaId>,
-    /// The last failovers, newest first.
-    pub(crate) failovers: Vec<ObservedFailover>,
-    /// The last catch-ups that are not part of a failover, newest first.
-    pub(crate) catch_ups: Vec<CatchUp>,
+    /// Newest first.
+    pub(crate) incidents: Vec<ObservedIncident>,
     pub(crate) traffic: Traffic,
 }
 
@@ -107,11 +106,11 @@ pub(crate) struct ObservedOutage {
     pub(crate) gap: Option<(UnixMs, UnixMs)>,
 }
 
-/// A failover, and what it meant for the trades of this frontend.
+/// An incident, and what it meant for the trades of this frontend.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct ObservedFailover {
-    /// The steps recorded by the replicas and by this frontend.
-    pub(crate) failover: Failover,
+pub(crate) struct ObservedIncident {
+    /// Its failover also has the steps of this frontend.
+    pub(crate) incident: Incident,
     /// `None` if this frontend was not running or did not use the old leader.
     pub(crate) outage: Option<ObservedOutage>,
 }

@@ -15,7 +15,7 @@ use bazaar_protocol::{
     },
     internal::{JoinReply, JoinRequest, RejoinReply, RejoinRequest},
     status::{
-        events::RaftEvent,
+        events::{RaftEvent, TRANSFER_ON_REQUEST},
         raft_view::{
             DiskView, EntryView, FollowerView, MembershipView, RaftView, SnapshotStart, StateDigest, VoteView,
         },
@@ -382,9 +382,18 @@ async fn change_members(
         status = 200, description = "The upgrade is final.", body = Data<Finalized>,
         example = json!({"data": {"cluster_version": 2, "changed": true}}),
     )),
-    extensions(("x-errors" = json!([LEADER_ERRORS, ErrorKind::MembershipConflict, ErrorKind::MembershipBusy]))),
+    extensions(("x-errors" = json!([LEADER_ERRORS, ErrorKind::InvalidRequest, ErrorKind::MembershipConflict, ErrorKind::MembershipBusy]))),
 )]
-async fn finalize(State(replica): Shared, requester: Requester) -> Result<JsonResponse<Data<Finalized>>, ApiFailure> {
+async fn finalize(
+    State(replica): Shared,
+    requester: Requester,
+    body: axum::body::Body,
+) -> Result<JsonResponse<Data<Finalized>>, ApiFailure> {
+    // This cannot be undone, so an option that the caller has made up must not be ignored.
+    let body = axum::body::to_bytes(body, ADMIN_BODY_BYTES_MAX).await;
+    if !body.is_ok_and(|body| matches!(body.trim_ascii(), b"" | b"null" | b"{}")) {
+        return Err(ApiFailure::invalid("this request takes no body"));
+    }
     requester.log("finalize the upgrade");
     Ok(JsonResponse(Data { data: replica.members.finalize().await? }))
 }
@@ -511,7 +520,7 @@ async fn transfer(
         return Err(ApiFailure::new(ErrorKind::TransferFailed, problem));
     }
     // Run the transfer in a separate task, so that it continues if the client disconnects.
-    let transfer = tokio::spawn(async move { replica.transfers.transfer_to(to, "requested by an operator").await });
+    let transfer = tokio::spawn(async move { replica.transfers.transfer_to(to, TRANSFER_ON_REQUEST).await });
     transfer.await.map_err(|error| ApiFailure::new(ErrorKind::Internal, error.to_string()))??;
     Ok(JsonResponse(Data { data: body }))
 }

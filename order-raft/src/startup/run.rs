@@ -6,7 +6,11 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail};
-use bazaar_protocol::{ClusterId, ReplicaId, config::ClusterConfig, status::events::EventDetails};
+use bazaar_protocol::{
+    ClusterId, ReplicaId,
+    config::ClusterConfig,
+    status::events::{EventDetails, TRANSFER_TO_STOP},
+};
 use bazaar_runtime::{
     Auth, CommonArgs, HttpLimits, Tls, offload, process::start::restart_now,
     security::tls::Identity as ProcessIdentity, serve, storage::data_dir::DataDir, telemetry::metrics::DATA,
@@ -134,7 +138,7 @@ async fn run_until(
     let stopping = async {
         shutdown.cancelled().await;
         replica.events.note(replica.node.status().term, EventDetails::Stopping);
-        if let Err(error) = replica.transfers.transfer_leadership("this replica is stopping").await {
+        if let Err(error) = replica.transfers.transfer_leadership(TRANSFER_TO_STOP).await {
             tracing::info!(%error, "stopping without a leadership transfer; the other replicas must elect a leader");
         }
         listen.cancel();

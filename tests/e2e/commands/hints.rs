@@ -116,7 +116,7 @@ fn a_process_that_was_started_by_hand_counts_as_running_and_gets_no_signal() -> 
         c stop 1 2>&1 | grep "replica-1 is suspended (pid $(jobs -p | head -n 1))"
         bazaar-order-raft --id 1 2>&1 | grep "pid $(jobs -p | head -n 1)"
         eval "$(bazaar status | sed -n 's/^replica-1 is paused; resume it with: //p')"
-        c stop | grep 'replica-1 is running (pid '
+        if c stop 2>said; then exit 1; fi; grep 'replica-1 is running (pid ' said
         c start; bazaar buy S0 1
         [ "$(jobs -r | wc -l)" = 3 ]"#;
     succeeds(&Local::start()?, commands).map(drop)
@@ -139,7 +139,7 @@ fn the_history_shows_a_failover_that_another_command_has_caused() -> Result<()> 
         until bazaar members transfer 3; do sleep 0.1; done
         kill -9 $(cat data/run/replica-3.pid); bazaar buy S0 1; c restart 3
         bazaar status --history >history; cat history
-        grep -E '^2[0-9-]{9} .UTC.: replica [12] took over from replica 3' history
+        grep -E '^2[0-9-]{9} [0-9:]{8} UTC  replica 3 crashed; replica [12] took over' history
         grep -E '^  [0-9:]{8}[.][0-9]{3}  replica 3 caught up' history
         [ $(wc -L <history) -le 80 ]"#;
     succeeds(&Local::start()?, commands).map(drop)

@@ -40,8 +40,9 @@ async fn a_killed_leader_is_replaced_at_once() -> Result<()> {
     // A replica's events survive a crash.
     cluster.restart(Name::Replica(killed)).await?;
     let events = cluster.events(killed).await?;
-    for starts in [1, 2] {
-        ensure!(events.contains(&EventDetails::Started { starts }), "{events:?}");
+    for count in [1, 2] {
+        let is_start = |event: &_| matches!(event, EventDetails::Started { starts, .. } if *starts == count);
+        ensure!(events.iter().any(is_start), "{events:?}");
     }
     cluster.check(None).await?;
     Ok(())

@@ -247,11 +247,13 @@ impl ClusterDirectory {
         Ok(())
     }
 
-    /// Stops all processes and returns the count.
-    pub(crate) async fn stop_all(&self) -> Result<usize> {
-        let running = self.all_running()?;
-        for process in running.values().rev() {
-            self.stop(process).await?;
+    /// Stops all processes and returns the count. The `leader` goes last, so that no election takes place.
+    pub(crate) async fn stop_all(&self, leader: Option<Name>) -> Result<usize> {
+        let mut running: Vec<_> = self.all_running()?.into_values().rev().collect();
+        running.sort_by_key(|process| Some(process.label.name) == leader);
+        for (stopped, process) in running.iter().enumerate() {
+            let progress = || format!("stopped only {stopped} of {} processes", running.len());
+            self.stop(process).await.with_context(progress)?;
         }
         Ok(running.len())
     }

@@ -6,8 +6,8 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, bail, ensure};
-use bazaar_protocol::api::Health;
+use anyhow::{Context as _, Result, bail, ensure};
+use bazaar_protocol::api::{Health, Role};
 use futures::future::try_join_all;
 use tokio::time::{Instant, sleep};
 
@@ -30,7 +30,14 @@ impl LocalCluster {
         ensure!(!process.is_paused()?, self.paused(name));
         // Signal the replica only after it has responded, which shows that it has installed its signal handler. Before
         // that, the signal would kill the process.
-        let was_isolated = self.health_of(process).await.map(|health| health.isolated);
+        let health = self.health_of(process).await;
+        // Such a replica could not report its isolation, but would be cut off as soon as it joins.
+        ensure!(
+            health.as_ref().is_none_or(|health| health.role != Role::Joining),
+            "{name} takes no part in Raft, so nothing changed; see: {}",
+            hint::command("cluster status")
+        );
+        let was_isolated = health.map(|health| health.isolated);
         let at = election::now();
         match was_isolated {
             Some(true) => {
@@ -49,7 +56,11 @@ impl LocalCluster {
             }
         }
         // Wait until the replica reports that it is isolated.
-        self.wait_for(process, |health| health.isolated).await?;
+        if let Err(error) = self.wait_for(process, |health| health.isolated).await {
+            // The signal may still take effect.
+            process.heal().with_context(|| format!("{name} may be isolated"))?;
+            return Err(error.context("the isolation was called off"));
+        }
         Ok(Outcome { message: format!("isolated {name} from the other replicas"), at, returned: Vec::new() })
     }
 

@@ -92,6 +92,8 @@ use crate::{
 pub(crate) const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long to wait for a leader. There is briefly none after a failure.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a stop of all processes looks for the leader.
+const LAST_LOOK_TIMEOUT: Duration = Duration::from_secs(1);
 /// The interval between polls of a process.
 pub(crate) const PAUSE: Duration = Duration::from_millis(20);
 
@@ -262,7 +264,13 @@ impl LocalCluster {
 
     /// Stops all processes and returns the count. The caller must hold the lock.
     pub(crate) async fn stop_all(&self) -> Result<usize> {
-        self.context.printer.wait_for("the processes to stop", self.directory.stop_all()).await
+        let stopping = async {
+            // This must also work if the configuration is invalid or a replica hangs. It then costs an election.
+            let replicas = self.connected().and_then(|cluster| cluster.replicas()).unwrap_or_default();
+            let leader = tokio::time::timeout(LAST_LOOK_TIMEOUT, first_leader(&replicas)).await;
+            self.directory.stop_all(leader.ok().and_then(Result::ok).map(|leader| Name::Replica(leader.id))).await
+        };
+        self.context.printer.wait_for("the processes to stop", stopping).await
     }
 
     /// The message that a process is paused, with the command that resumes it.

@@ -75,7 +75,7 @@ function showPart(name, markup) {
   else if (byId(`part-${name}`)) show(byId(`part-${name}`), { markup });
   // The banner has a clock, so it comes every second.
   if (name === "state" && !isHeld()) refreshEntry();
-  if (name === "cluster" || name === "state") showControls();
+  if (["cluster", "state", "next"].includes(name)) showControls();
   if (name === "failovers") {
     showReplay();
     showExperiments();

@@ -97,7 +97,7 @@ export function showControls() {
   if (!current) return;
   for (const node of nodes) node.ariaPressed = String(node === current);
   // The server decides this, as it does the next step.
-  const invites = leader && byId("banner").hasAttribute("data-can-spare-leader");
+  const invites = leader && byId("banner").hasAttribute("data-can-spare-leader") && !byId("next-step");
   if (!isBusy && !resultTimer) show(byId("playground-result"), html`${invites ? INVITATION : ""}`);
   const primary = current === leader && invites ? "kill" : cureOf(current);
   const button = (verb) =>

@@ -1,8 +1,8 @@
-//! The banner with the cluster's state, and the live picture of its processes.
+//! The banner with the cluster's state, the live picture of its processes, and the next step.
 
 use bazaar_protocol::{
     api::Role,
-    status::health::{CatalogProblem, ClusterState},
+    status::health::{Audience, CatalogProblem, ClusterState, NextStep, Process},
 };
 use maud::{Markup, html};
 
@@ -54,6 +54,39 @@ pub(super) fn diagram(view: &View, verbs: Verbs<'_>) -> Markup {
         checks: Vec::new(),
     };
     picture.render()
+}
+
+/// Renders the first thing that the operator should do, if any, with its command. A playground also gets a button.
+pub(super) fn next_step(view: &View, verbs: Verbs<'_>) -> Markup {
+    let Some(step) = view.condition.next_steps.first() else { return html! { span { } } };
+    let cure = match step {
+        NextStep::Start(processes) => processes.first().map(|process| (Verb::Restart, process.clone())),
+        NextStep::Resume(process) => Some((Verb::Resume, process.clone())),
+        NextStep::Heal(id) => Some((Verb::Heal, Process::Replica(*id))),
+        _ => None,
+    };
+    let button = cure.and_then(|(verb, process)| {
+        let name = match process {
+            Process::Replica(id) => format!("replica-{id}"),
+            Process::Catalog => "catalog".into(),
+            Process::Frontend(_) => return None,
+        };
+        // A replica can be healed whenever it can be paused.
+        let needed = if verb == Verb::Heal { Verb::Pause } else { verb };
+        verbs(&name).contains(&needed).then_some((verb.as_str(), name))
+    });
+    html! {
+        p #next-step role="status" {
+            strong { "Next step: " } (step.sentence(|it| Audience::Public.name(it))) ". "
+            @if let Some((verb, name)) = &button {
+                span.local data-process=(name) { button.primary type="button" data-verb=(verb) { (verb) " " (name) } }
+            }
+            span.command {
+                @if let Some(words) = step.command() { "Run " code { "bazaar " (words) } }
+                @else { code { "bazaar status" } " says how." }
+            }
+        }
+    }
 }
 
 /// Whether the replica is a follower with no leader contact. It may still remember the last one.
@@ -178,5 +211,20 @@ mod tests {
         let mut view = fixtures::view();
         fixtures::stop(&mut view.replicas[0], Absence::Down("refused".into()));
         assert_eq!(diagram(&view, &|_| &[Verb::Restart]).into_string().matches("data-verbs").count(), 1);
+    }
+
+    #[test]
+    fn the_next_step_has_its_command_and_a_button_only_where_that_works() {
+        let shown = |step, verbs: &'static [Verb]| {
+            let mut view = fixtures::view();
+            view.condition.next_steps = vec![step];
+            next_step(&view, &|_| verbs).into_string()
+        };
+        let start = || NextStep::Start(vec![Process::Replica(2)]);
+        assert!(shown(start(), &[Verb::Restart]).contains("data-verb=\"restart\">restart replica-2<"));
+        assert!(shown(NextStep::Heal(1), &[Verb::Pause]).contains("data-verb=\"heal\""));
+        assert!(!shown(start(), &[]).contains("<button") && shown(start(), &[]).contains("bazaar status"));
+        assert!(shown(NextStep::Replace(2), &[Verb::Restart]).contains("<code>bazaar members replace 2</code>"));
+        assert!(!next_step(&fixtures::view(), &|_| &[]).into_string().contains("next-step"));
     }
 }

@@ -1,4 +1,4 @@
-//! The failovers and catch-ups, each as a replay: a list of steps, each with a picture of the processes and logs.
+//! The incidents. Each failover or catch-up is a replay: a list of steps, each with a picture of the processes and logs.
 //!
 //! The page's script only chooses which of these pictures is shown. A picture reflects only the steps so far, so a
 //! process that has recorded nothing appears without a state.
@@ -10,72 +10,84 @@ use bazaar_protocol::{
     status::{
         events::{CaughtUp, CheckResult, HealthCheck},
         failover::{Action, CatchUp, Failover, History, Step, UnixMs},
-        health::{Audience, Blocker},
+        health::Blocker,
+        incidents::{Incident, utc},
     },
 };
+use bazaar_shop::Timestamp;
 use maud::{Markup, html};
 
 use super::{
     log::{Table, columns},
     picture::{Kind, Look, Message, Node, Picture},
-    text::{clock, grouped, ms},
+    text::{grouped, ms},
 };
 use crate::dashboard::{
     history::history,
     lanes::Lanes,
-    model::{ObservedFailover, ObservedOutage, View},
+    model::{ObservedIncident, ObservedOutage, View},
     past_logs,
 };
 
-/// A failover or a catch-up, ready to be listed.
+/// The page lists this many incidents.
+const SHOWN_MAX: usize = 6;
+
+/// The replay of a failover or a catch-up.
 struct Timeline {
-    /// The time in the headline. It also identifies the timeline while more steps arrive.
-    at: UnixMs,
-    /// The time of the last step, by which the list is sorted.
-    ended: UnixMs,
-    title: String,
     figures: Markup,
     /// The experiments of "Things to try" that this timeline completes.
     experiments: Vec<&'static str>,
     frames: Vec<Markup>,
 }
 
-/// Renders the current outage, if any, and the last failovers and catch-ups. All but the first of these are collapsed.
+/// Renders the current outage, if any, and the last incidents. All but the first of these are collapsed.
 pub(super) fn list(view: &View) -> Markup {
     // These replicas' newest events are unknown. The last old leader has missed the election anyway.
-    let old_leader = view.failovers.first().map(|newest| newest.failover.old_leader);
+    let old_leader = view.incidents.first().and_then(|newest| Some(newest.incident.failover.as_ref()?.old_leader));
     let mut absent = view.replicas.iter().filter(|replica| !replica.is_current && Some(replica.id) != old_leader);
     let caveat = absent.next().map(|replica| {
         html! { p.note { "Replica " (replica.id) " sends no events, so some may be missing here." } }
     });
     let replicas: Vec<ReplicaId> = view.replicas.iter().map(|replica| replica.id).collect();
     let history = history(&view.replicas);
-    let mut timelines: Vec<Timeline> =
-        view.failovers.iter().map(|it| failover_timeline(it, &replicas, &history)).collect();
-    timelines.extend(view.catch_ups.iter().filter_map(|it| catch_up_timeline(it, &replicas, &history)));
-    timelines.sort_by(|one, other| other.ended.total_cmp(&one.ended));
-    let mut timelines = timelines.iter();
-    let key = |timeline: &Timeline| format!("{} {}", timeline.at, timeline.title);
-    let title = |timeline: &Timeline| html! { (timeline.title) " " time { (&clock(timeline.at)[..8]) } };
-    let body = |timeline: &Timeline| {
+    let mut shown = view.incidents.iter().take(SHOWN_MAX);
+    // This identifies an incident while more of its steps arrive.
+    let key = |Incident { at, failover, .. }: &Incident| failover.as_ref().map_or(*at, |failover| failover.term);
+    let title = |Incident { at, title, .. }: &Incident| {
+        html! { time datetime=(Timestamp::from_millis(*at)) { (short_time(*at, view.at_unix_ms)) } span { (title) } }
+    };
+    let body = |ObservedIncident { incident, outage }: &ObservedIncident| {
+        let timeline = match (&incident.failover, &incident.catch_up) {
+            (Some(failover), _) => Some(failover_timeline(failover, outage.as_ref(), &replicas, &history)),
+            (None, catch_up) => catch_up.as_ref().and_then(|it| catch_up_timeline(it, &replicas, &history)),
+        };
         html! {
-            dl.figures data-completes=(timeline.experiments.join(" ")) { (timeline.figures) }
-            ol.steps aria-label="Steps, with their times since the first one that was recorded" { @for frame in &timeline.frames { (frame) } }
+            p.verdict { (incident.verdict()) }
+            @if let Some(timeline) = timeline {
+                dl.figures data-completes=(timeline.experiments.join(" ")) { (timeline.figures) }
+                ol.steps aria-label="Steps, with their times since the first one that was recorded" { @for frame in &timeline.frames { (frame) } }
+            }
         }
     };
     html! {
         @if let Some(outage) = outage(view) {
             (outage)
-        } @else if let Some(newest) = timelines.next() {
-            div.failover data-key=(key(newest)) { p.title { (title(newest)) } (body(newest)) }
+        } @else if let Some(newest) = shown.next() {
+            div.failover data-key=(key(&newest.incident)) { p.title { (title(&newest.incident)) } (body(newest)) }
         } @else if caveat.is_none() {
             p.headline { "No failover yet" }
             p { "When the leader fails, the other replicas elect a new one. You can then replay that election here, step by step." }
         }
-        @if let Some(step) = view.condition.next_steps.first() { p #next-step { "Next step: " (step.sentence(|it| Audience::Public.name(it))) "." } }
         @if let Some(caveat) = caveat { (caveat) }
-        @for timeline in timelines { details.failover data-key=(key(timeline)) { summary { (title(timeline)) } (body(timeline)) } }
+        @for it in shown { details.failover data-key=(key(&it.incident)) { summary { (title(&it.incident)) } (body(it)) } }
+        @if view.incidents.len() > SHOWN_MAX { p.note { "For earlier incidents, run " code { "bazaar status --history" } "." } }
     }
+}
+
+/// A time in UTC, without its date if that is the same as `now`'s.
+fn short_time(unix_ms: u64, now: UnixMs) -> String {
+    let (time, today) = (utc(unix_ms), utc(now as u64));
+    time.strip_prefix(today.split(' ').next().unwrap_or_default()).unwrap_or(&time).trim_start().to_owned()
 }
 
 /// Describes why the replicas commit nothing at the moment; `None` if they do, or if the cause is not theirs to fix.
@@ -100,10 +112,14 @@ fn outage(view: &View) -> Option<Markup> {
     })
 }
 
-fn failover_timeline(observed: &ObservedFailover, replicas: &[ReplicaId], history: &History<'_>) -> Timeline {
-    let ObservedFailover { failover, outage } = observed;
-    let Failover { old_leader, old_term, leader, term, elected, steps, .. } = failover;
-    let mut picture = before(failover, outage.as_ref(), replicas);
+fn failover_timeline(
+    failover: &Failover,
+    outage: Option<&ObservedOutage>,
+    replicas: &[ReplicaId],
+    history: &History<'_>,
+) -> Timeline {
+    let Failover { old_leader, old_term, term, steps, .. } = failover;
+    let mut picture = before(failover, outage, replicas);
     let logs = past_logs::of_failover(failover, &picture.replica_ids(), history);
     let columns = columns(logs.iter().find_map(|lanes| lanes.start_of(*term)), last_index(&logs));
     let table = |done: usize| Table { lanes: &logs[done], columns: &columns, steps: &steps[..done], is_live: false };
@@ -124,14 +140,7 @@ fn failover_timeline(observed: &ObservedFailover, replicas: &[ReplicaId], histor
         @if let Some((begin, end)) = outage.and_then(|outage| outage.gap) { (figure("Trades waited", &duration(end - begin))) }
         @if let Some(result) = caught_up(steps) { (catch_up_figure(result)) }
     };
-    Timeline {
-        at: *elected,
-        ended: steps.last().map_or(*elected, |step| step.at),
-        title: format!("Replica {leader} took over in term {term}"),
-        figures,
-        experiments: experiments(steps),
-        frames,
-    }
+    Timeline { figures, experiments: experiments(steps), frames }
 }
 
 fn catch_up_timeline(catch_up: &CatchUp, replicas: &[ReplicaId], history: &History<'_>) -> Option<Timeline> {
@@ -149,12 +158,7 @@ fn catch_up_timeline(catch_up: &CatchUp, replicas: &[ReplicaId], history: &Histo
         let table = Table { lanes: &logs[number], columns: &columns, steps: &steps[..=number], is_live: false };
         frames.push(step_frame(step, steps[0].at, &picture, &table));
     }
-    let what =
-        if steps.iter().any(|step| step.action == Action::QuorumBack) { "restored the quorum" } else { "caught up" };
     Some(Timeline {
-        at: steps.first()?.at,
-        ended: steps.last()?.at,
-        title: format!("Replica {replica} {what} in term {term}"),
         figures: html! { (catch_up_figure(result)) (figure("Entries replayed", &grouped(result.entries))) },
         experiments: experiments(steps),
         frames,
@@ -431,17 +435,20 @@ mod tests {
     use bazaar_protocol::status::events::{EventDetails, RaftEvent};
 
     use super::*;
-    use crate::dashboard::{
-        fixtures,
-        history::{catch_ups, failovers},
-    };
+    use crate::dashboard::{fixtures, history::incidents};
 
-    fn observed(outages: &[ObservedOutage]) -> Vec<ObservedFailover> {
-        failovers(&fixtures::after_a_crash(), outages)
+    fn observed(outages: &[ObservedOutage]) -> Vec<ObservedIncident> {
+        incidents(&fixtures::after_a_crash(), true, outages)
     }
 
-    fn shown(failovers: Vec<ObservedFailover>) -> String {
-        list(&View { failovers, ..fixtures::view() }).into_string()
+    fn shown(incidents: Vec<ObservedIncident>) -> String {
+        list(&View { incidents, ..fixtures::view() }).into_string()
+    }
+
+    #[test]
+    fn a_time_has_its_date_unless_it_is_today() {
+        assert_eq!(short_time(1_000, 86_399_000.0), "00:00:01 UTC");
+        assert_eq!(short_time(1_000, 86_400_000.0), "1970-01-01 00:00:01 UTC");
     }
 
     #[test]
@@ -454,7 +461,8 @@ mod tests {
 
     #[test]
     fn each_picture_shows_the_moment_of_its_step() {
-        let ObservedFailover { failover, outage, .. } = observed(&[fixtures::outage()]).remove(0);
+        let ObservedIncident { incident, outage } = observed(&[fixtures::outage()]).remove(0);
+        let failover = incident.failover.unwrap();
         let mut picture = before(&failover, outage.as_ref(), &[1, 2, 3, 4]);
         let mut moments = Vec::new();
         for step in &failover.steps {
@@ -488,7 +496,7 @@ mod tests {
 
     #[test]
     fn an_outage_takes_the_place_of_the_last_success() {
-        let mut view = View { failovers: observed(&[]), ..fixtures::view() };
+        let mut view = View { incidents: observed(&[]), ..fixtures::view() };
         assert!(list(&view).into_string().starts_with("<div class=\"failover\""));
         view.condition.blocker = Some(Blocker::Quorum);
         let html = list(&view).into_string();
@@ -496,16 +504,20 @@ mod tests {
     }
 
     #[test]
-    fn the_return_of_a_follower_is_a_timeline_if_it_missed_entries_or_restored_the_quorum() {
+    fn the_return_of_a_follower_is_a_timeline() {
         let shown = |entries, of_leader: &[RaftEvent]| {
             let mut view = fixtures::view();
             let result = CaughtUp { leader: 3, by_snapshot: false, entries, index: 40, took_ms: 5 };
-            let events = [EventDetails::Started { starts: 2 }, EventDetails::CaughtUp { result }];
+            let events = [
+                EventDetails::LeaderChanged { leader: Some(3) },
+                EventDetails::Started { starts: 2, last_entry_unix_ms: None },
+                EventDetails::CaughtUp { result },
+            ];
             view.replicas[0].events = events.map(|it| RaftEvent::new(50, 7, it)).into();
             view.replicas[2].events = of_leader.to_vec();
-            list(&View { catch_ups: catch_ups(&view.replicas, &[]), ..view }).into_string()
+            list(&View { incidents: incidents(&view.replicas, true, &[]), ..view }).into_string()
         };
-        assert!(shown(0, &[]).contains("No failover yet"));
+        assert!(shown(0, &[]).contains("replica 1 crashed"));
         assert!(shown(9, &[]).contains("link entries"));
         let html = shown(
             0,

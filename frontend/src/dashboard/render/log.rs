@@ -55,7 +55,7 @@ pub(super) fn columns(pinned: Option<u64>, last: u64) -> Vec<Column> {
 /// Renders the Logs section: one row for each replica, with the entries around the last failover and the newest ones.
 pub(super) fn lanes(view: &View) -> Markup {
     let lanes = Lanes::of(&view.replicas);
-    let newest = view.failovers.first().map(|observed| &observed.failover);
+    let newest = view.incidents.iter().find_map(|observed| observed.incident.failover.as_ref());
     let columns = columns(newest.and_then(|failover| lanes.start_of(failover.term)), lanes.last());
     let steps = newest.map_or(&[][..], |failover| &failover.steps);
     html! {

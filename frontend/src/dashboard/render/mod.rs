@@ -31,6 +31,7 @@ pub(super) fn parts(view: &View, verbs: Verbs<'_>) -> Vec<(&'static str, String)
         ("state", cluster::state(view)),
         ("log", log::lanes(view)),
         ("cluster", cluster::diagram(view, verbs)),
+        ("next", cluster::next_step(view, verbs)),
         ("failovers", failovers::list(view)),
         ("traffic", charts::traffic(view)),
     ];
@@ -65,6 +66,7 @@ pub(super) fn page(parts: Option<&Parts>, is_playground: bool) -> Markup {
                     div #replay hidden { p.badge { } div { } }
                     p #replay-caption role="status" { }
                     @if is_playground { (playground()) }
+                    (part("next"))
                 }))
                 (section("failovers", "Recovery", &html! {
                     (replay_controls())
@@ -158,14 +160,15 @@ fn controls() -> Markup {
     }
 }
 
-/// Renders suggestions for a new cluster. The script ticks them off, and collapses the list when all are done.
+/// Renders suggestions for a new cluster. The script ticks them off, and collapses the list when all are done. The style
+/// sheet hides each invitation to cause a fault while the cluster cannot afford one.
 fn experiments() -> Markup {
     html! {
         details.local #experiments open { summary { "Things to try" } ol {
             li data-experiment="election" { strong { "Elect a new leader" } span { "Turn on " b { "Trade slowly" } ", and press " b { "Kill" } " on the leader." } }
             li data-experiment="replay" { strong { "Catch up by log replay" } span { "Press " b { "Restart" } " on a killed replica. It gets the entries that it has missed." } }
-            li data-experiment="snapshot" { strong { "Catch up by snapshot" } span { "Kill a replica while you trade, press " b { "Compact logs" } ", and restart the replica." } }
-            li data-experiment="overwrite" { strong { "Overwrite an entry" } span { b { "Isolate" } " the leader during trading, and then press " b { "Heal" } "." } }
+            li data-experiment="snapshot" { strong { "Catch up by snapshot" } span { span.risky { "Kill a replica while you trade. " } "While a replica is down, press " b { "Compact logs" } ", and then restart it." } }
+            li data-experiment="overwrite" { strong { "Overwrite an entry" } span { span.risky { b { "Isolate" } " the leader during trading. " } "An isolated leader loses its last entries when you press " b { "Heal" } "." } }
         } }
     }
 }

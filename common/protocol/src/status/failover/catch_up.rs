@@ -35,22 +35,6 @@ impl CatchUp {
         all
     }
 
-    /// Returns the catch-ups that are worth showing beside the failovers. `is_shown` says whether the failover that began
-    /// a term is shown. A rejoin that changed nothing is omitted, and so is the first start of a cluster.
-    pub fn beside(history: &History<'_>, is_shown: impl Fn(u64) -> bool) -> Vec<Self> {
-        let matters = |step: &Step| match step.action {
-            Action::CaughtUp(result) => result.by_snapshot || result.entries > 0,
-            Action::QuorumBack => true,
-            _ => false,
-        };
-        // The founding members start with the first entry in their logs. A replica that joins later starts with none.
-        let has_joined = |it: &Self| it.own_steps().any(|step| step.log.as_ref().is_some_and(|log| log.last.is_none()));
-        let mut all = Self::all(history);
-        all.retain(|it| (it.old_term > 0 || has_joined(it)) && it.steps.iter().any(matters));
-        all.retain(|it| !(it.follows_failover() && is_shown(it.term)));
-        all
-    }
-
     /// Builds the timeline from the `events` since the replica's return; `None` if it is still catching up.
     fn of(replica: ReplicaId, events: &[&RaftEvent], history: &History<'_>) -> Option<Self> {
         let [start, between @ .., end] = events else { return None };

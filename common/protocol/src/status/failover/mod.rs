@@ -72,6 +72,29 @@ impl<'a> History<'a> {
         self.0.iter().filter_map(leader_in).collect()
     }
 
+    /// All events, sorted by time. Those of one replica keep their order, even if its clock was set back.
+    pub(super) fn by_time(&self) -> Vec<(ReplicaId, &'a RaftEvent)> {
+        let mut latest = BTreeMap::<ReplicaId, u64>::new();
+        let mut keyed: Vec<_> = self
+            .0
+            .iter()
+            .map(|&(id, event)| {
+                let time = latest.entry(id).or_default();
+                *time = event.unix_ms.max(*time);
+                (*time, (id, event))
+            })
+            .collect();
+        keyed.sort_by_key(|(time, _)| *time);
+        keyed.into_iter().map(|(_, event)| event).collect()
+    }
+
+    /// The time before which a replica has dropped its events to make room; `None` if all go back to their first start.
+    pub fn complete_since(&self) -> Option<u64> {
+        let firsts = self.replicas().into_iter().filter_map(|id| self.of_replica(id).next());
+        let is_first_start = |event: &&RaftEvent| matches!(event.details, EventDetails::Started { starts: 1, .. });
+        firsts.filter(|event| !is_first_start(event)).map(|event| event.unix_ms).max()
+    }
+
     /// The replicas that have recorded any event.
     fn replicas(&self) -> BTreeSet<ReplicaId> {
         self.0.iter().map(|(id, _)| *id).collect()

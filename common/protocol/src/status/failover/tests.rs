@@ -75,7 +75,7 @@ fn a_transfer_is_the_cause_only_of_the_election_that_it_has_started() {
     events[2] = transfer;
     assert_eq!(failovers(events.clone())[0].caused(), Some(9_001.0));
     // The whole cluster was stopped before the transfer could take effect.
-    events.push((2, 9_003, 7, Started { starts: 2 }));
+    events.push((2, 9_003, 7, Started { starts: 2, last_entry_unix_ms: None }));
     assert_eq!(failovers(events)[0].caused(), None);
 }
 
@@ -109,7 +109,7 @@ fn only_the_vote_that_explains_the_victory_is_moved_before_it() {
 
 #[test]
 fn a_replica_that_returned_just_before_the_election_is_not_known_to_have_followed() {
-    for event in [Healed, Started { starts: 2 }] {
+    for event in [Healed, Started { starts: 2, last_entry_unix_ms: None }] {
         assert_eq!(failovers([crash(), vec![(1, 9_000, 7, event)]].concat())[0].followers, [2].into());
     }
 }
@@ -121,7 +121,7 @@ fn the_story_of_a_cut_ends_when_the_old_leader_has_returned() {
         (3, 12_000, 7, Healed),
         (3, 12_002, 8, Truncated { first: 41, last: 41 }),
         (3, 12_003, 8, SteppedDown { successor: Some(2) }),
-        (3, 15_000, 8, Started { starts: 2 }),
+        (3, 15_000, 8, Started { starts: 2, last_entry_unix_ms: None }),
     ]);
     assert_eq!(steps[0], "8650 replica 3 was isolated from the other replicas");
     let end = [
@@ -135,7 +135,7 @@ fn the_story_of_a_cut_ends_when_the_old_leader_has_returned() {
 #[test]
 fn each_failover_has_only_its_own_steps() {
     let second = vec![
-        (3, 10_000, 7, Started { starts: 2 }),
+        (3, 10_000, 7, Started { starts: 2, last_entry_unix_ms: None }),
         (3, 10_100, 8, LeaderChanged { leader: Some(2) }),
         (3, 20_000, 8, LeaderLost { leader: 2, exited: false }),
         (3, 20_001, 9, StoodForElection),
@@ -160,7 +160,7 @@ fn caught_up(by_snapshot: bool, entries: u64) -> EventDetails {
 #[test]
 fn the_story_goes_on_until_the_old_leader_has_caught_up() {
     let steps = story(vec![
-        (3, 12_000, 7, Started { starts: 2 }),
+        (3, 12_000, 7, Started { starts: 2, last_entry_unix_ms: None }),
         (3, 12_010, 8, LeaderChanged { leader: Some(2) }),
         (3, 12_030, 8, SnapshotInstalled { from: 2, index: 490, bytes: 1 }),
         (3, 12_040, 8, caught_up(true, 10)),
@@ -190,7 +190,11 @@ fn only_the_first_frontend_is_shown_and_never_before_the_first_commit() {
 
 #[test]
 fn a_late_election_names_the_lost_quorum_and_the_return_that_restored_it() {
-    let cases = [(Started { starts: 2 }, "restarted"), (Resumed, "was resumed"), (Healed, "was reconnected")];
+    let cases = [
+        (Started { starts: 2, last_entry_unix_ms: None }, "restarted"),
+        (Resumed, "was resumed"),
+        (Healed, "was reconnected"),
+    ];
     for (event, sentence) in cases {
         let steps = story(vec![
             (1, 1_000, 7, QuorumLost),
@@ -222,7 +226,7 @@ fn a_catch_up_begins_with_the_last_return_and_names_the_quorum_that_it_restored(
     let recorded = [
         (2, 1_000, QuorumLost),
         (1, 2_000, Resumed),
-        (1, 3_000, Started { starts: 2 }),
+        (1, 3_000, Started { starts: 2, last_entry_unix_ms: None }),
         (1, 3_010, LeaderChanged { leader: Some(2) }),
         (1, 3_040, caught_up(false, 1)),
         (2, 3_050, QuorumBack),

@@ -164,6 +164,18 @@ fn for_non_voter(health: &Health, overview: &Overview) -> Option<NextStep> {
 }
 
 impl NextStep {
+    /// The words after `bazaar` that take this step, if they are the same on every platform.
+    pub fn command(&self) -> Option<String> {
+        match self {
+            Self::Init => Some("init".into()),
+            Self::Replace(id) => Some(format!("members replace {id}")),
+            Self::Add(id) => Some(format!("members add {id}")),
+            Self::Transfer(id) => Some(format!("members transfer {id}")),
+            Self::Finalize => Some("finalize".into()),
+            _ => None,
+        }
+    }
+
     /// Says what to do, calling each process by `name`. How to do it depends on what runs the cluster, so the caller may
     /// append that, as in "resume it *with: bazaar cluster resume 2*".
     pub fn sentence(&self, name: impl Fn(&Process) -> String) -> String {

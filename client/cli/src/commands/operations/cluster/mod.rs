@@ -307,18 +307,19 @@ async fn with_progress<T>(cluster: &LocalCluster, replica: Option<ReplicaId>, wo
 }
 
 /// Stops all processes of the cluster, and returns a message for the user. This works even if the configuration is
-/// invalid or the data directory has been deleted.
+/// invalid or the data directory has been deleted. Fails afterwards if some were started by hand, and so keep running.
 async fn stop(cluster: &LocalCluster) -> Result<String> {
     let directory = &cluster.directory;
     let _lock = if directory.exists()? { Some(directory.lock().await?) } else { None };
-    let mut lines = Vec::new();
+    let mut by_hand = Vec::new();
     for name in configured(cluster) {
-        lines.extend(cluster.must_not_run_by_hand(name).await.err().map(|why| why.to_string()));
+        by_hand.extend(cluster.must_not_run_by_hand(name).await.err().map(|why| why.to_string()));
     }
-    if cluster.stop_all().await? > 0 {
-        lines.insert(0, "stopped".into());
-    }
-    Ok(if lines.is_empty() { not_running(cluster) } else { lines.join("\n") })
+    let stopped = cluster.stop_all().await?;
+    // A script may copy the data next.
+    let done = format!("stopped only the processes that 'bazaar cluster' has started ({stopped})");
+    ensure!(by_hand.is_empty(), "{done}; {}", by_hand.join("; "));
+    Ok(if stopped > 0 { "stopped".into() } else { not_running(cluster) })
 }
 
 /// The configured processes; none if the configuration is invalid.

@@ -46,17 +46,13 @@ pub(super) fn advice(step: &NextStep, survey: &Survey, local: Option<&LocalClust
             let reset = hint::command("cluster reset");
             return format!("if the replicas' data is gone, restore a backup, or start over with: {reset}");
         }
-        NextStep::Init => hint::command("init").to_string(),
         NextStep::FinishOrAbandon(id, old) | NextStep::ReplaceOld(id, old) => hint::replace_old(*id, old).to_string(),
-        NextStep::Replace(id) => hint::command(format!("members replace {id}")).to_string(),
         NextStep::ReplaceCorrupt(id) if controls(Name::Replica(*id)) => {
             hint::command(format!("cluster replace {id}")).to_string()
         }
         NextStep::ReplaceCorrupt(_) => return format!("{what}; see: {}", hint::help("members replace")),
-        NextStep::Add(id) => hint::command(format!("members add {id}")).to_string(),
-        NextStep::Transfer(id) => hint::command(format!("members transfer {id}")).to_string(),
-        NextStep::Finalize => hint::command("finalize").to_string(),
         NextStep::Recover => hint::help("recover").to_string(),
+        _ if let Some(words) = step.command() => hint::command(words).to_string(),
         _ => return what,
     };
     format!("{what} with: {command}")
