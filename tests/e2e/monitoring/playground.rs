@@ -304,6 +304,10 @@ async fn the_page_suggests_the_cure_for_faults_from_a_terminal() -> Result<()> {
     local.succeeds(&["restart", &leader.to_string()])?;
     suggests("resume", other).await?;
     page.wait_for("the outage is over", "!document.querySelector('#outage')").await?;
+    page.wait_for_text("#next-step", "is paused").await?;
+    ensure!(page.eval("document.querySelector('.risky').checkVisibility()").await? == false);
+    page.eval("document.querySelector('#next-step button').click()").await?;
+    page.wait_for_text("#banner", "Healthy").await?;
     check_console(page).await
 }
 

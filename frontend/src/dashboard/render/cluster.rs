@@ -66,20 +66,21 @@ pub(super) fn next_step(view: &View, verbs: Verbs<'_>) -> Markup {
         _ => None,
     };
     let button = cure.and_then(|(verb, process)| {
-        let name = match process {
-            Process::Replica(id) => format!("replica-{id}"),
-            Process::Catalog => "catalog".into(),
+        // The control route takes the keys of the diagram's nodes.
+        let (key, name) = match process {
+            Process::Replica(id) => (id.to_string(), format!("replica-{id}")),
+            Process::Catalog => ("catalog".into(), "catalog".into()),
             Process::Frontend(_) => return None,
         };
         // A replica can be healed whenever it can be paused.
         let needed = if verb == Verb::Heal { Verb::Pause } else { verb };
-        verbs(&name).contains(&needed).then_some((verb.as_str(), name))
+        verbs(&name).contains(&needed).then(|| (verb.as_str(), key, Audience::Public.name(&process)))
     });
     html! {
         p #next-step role="status" {
             strong { "Next step: " } (step.sentence(|it| Audience::Public.name(it))) ". "
-            @if let Some((verb, name)) = &button {
-                span.local data-process=(name) { button.primary type="button" data-verb=(verb) { (verb) " " (name) } }
+            @if let Some((verb, key, name)) = &button {
+                span.local data-process=(key) { button.primary type="button" data-verb=(verb) { (verb) " " (name) } }
             }
             span.command {
                 @if let Some(words) = step.command() { "Run " code { "bazaar " (words) } }
@@ -221,7 +222,7 @@ mod tests {
             next_step(&view, &|_| verbs).into_string()
         };
         let start = || NextStep::Start(vec![Process::Replica(2)]);
-        assert!(shown(start(), &[Verb::Restart]).contains("data-verb=\"restart\">restart replica-2<"));
+        assert!(shown(start(), &[Verb::Restart]).contains("data-verb=\"restart\">restart replica 2<"));
         assert!(shown(NextStep::Heal(1), &[Verb::Pause]).contains("data-verb=\"heal\""));
         assert!(!shown(start(), &[]).contains("<button") && shown(start(), &[]).contains("bazaar status"));
         assert!(shown(NextStep::Replace(2), &[Verb::Restart]).contains("<code>bazaar members replace 2</code>"));

@@ -126,7 +126,8 @@ impl Incident {
             }
         };
         let end = match (self.ended, self.pause) {
-            (None, _) => "NOT OVER".into(),
+            (None, Some(Pause { to: None, .. })) => "NOT OVER".into(),
+            (None, _) => "NOT OVER: a replica is not back".into(),
             // Nobody knows when it began.
             (Some(_), Some(Pause { was_noticed: false, .. })) => "over".into(),
             (Some(ended), _) => format!("over after {}", between(self.at, ended)),
@@ -171,11 +172,17 @@ impl Known<'_> {
         let gone: BTreeSet<ReplicaId> = causes.iter().map(|absence| absence.replica).collect();
         let mut witnesses = self.events.iter().take_while(|(_, event)| event.unix_ms <= at);
         let is_whole_cluster = gone.len() > 1 && witnesses.all(|(id, _)| gone.contains(id));
-        let what = describe(causes, is_whole_cluster && gone.len() >= self.voters_at(at));
+        let mut what = describe(causes, is_whole_cluster && gone.len() >= self.voters_at(at));
+        let is_unnoticed = outage.is_some_and(|outage| !outage.pause.was_noticed);
+        if is_unnoticed && causes.len() > 1 && causes.iter().all(|absence| absence.cause == Cause::Crashed) {
+            what += ", as in a power failure";
+        }
+        // Whoever stops a replica that the quorum needs may not know that.
+        let at_least = if has_lost_quorum && !is_whole_cluster { Intent::Unknown } else { Intent::Planned };
         Incident {
             at,
             title: title(outage, what, is_whole_cluster, has_lost_quorum),
-            intent: self.intent(outage, causes),
+            intent: self.intent(outage, causes).max(at_least),
             pause: outage.map(|outage| outage.pause),
             ended,
             // The first election after a start of the whole cluster replaces no running leader.
@@ -234,10 +241,9 @@ fn describe(causes: &[Absence], are_all: bool) -> String {
 
 /// Adds what followed to the description of the causes, `what`, which may be empty.
 fn title(outage: Option<&Outage>, what: String, is_whole_cluster: bool, has_lost_quorum: bool) -> String {
-    let Some(Outage { leader, successor, transfer_reason, pause, .. }) = outage else { return what };
+    let Some(Outage { leader, successor, transfer_reason, .. }) = outage else { return what };
     let successor = successor.map(|(id, _)| id).filter(|id| id != leader);
     match (successor, transfer_reason) {
-        _ if is_whole_cluster && !pause.was_noticed => format!("{what}, as in a power failure"),
         _ if is_whole_cluster => what,
         _ if has_lost_quorum && what.is_empty() => "lost quorum".into(),
         _ if has_lost_quorum => format!("lost quorum: {what}"),

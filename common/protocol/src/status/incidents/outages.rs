@@ -50,8 +50,12 @@ impl Outage {
 struct Tenure {
     leader: ReplicaId,
     term: u64,
-    /// The followers that it is known to do without.
+    /// The followers that have been absent, and so cannot tell whether it works.
     missed: BTreeSet<ReplicaId>,
+    /// The followers that have shut down, and have not caught up since.
+    stopped: BTreeSet<ReplicaId>,
+    /// Whether `bazaar cluster isolate` has cut it off.
+    is_isolated: bool,
     open: Option<Outage>,
 }
 
@@ -80,12 +84,22 @@ pub(super) fn all(events: &[(ReplicaId, &RaftEvent)], has_leader: bool) -> Vec<O
                     let successor = (old.term < event.term).then_some((leader, event.term));
                     all.extend(old.end(event.unix_ms).map(|outage| Outage { successor, ..outage }));
                 }
-                *old = Some(Tenure { leader, term: event.term, missed: BTreeSet::new(), open: None });
+                *old = Some(Tenure {
+                    leader,
+                    term: event.term,
+                    missed: BTreeSet::new(),
+                    stopped: BTreeSet::new(),
+                    is_isolated: false,
+                    open: None,
+                });
             }
             (None, Some(tenure)) => all.extend(tenure.take(author, event, previous_ms)),
             (None, None) => {}
         }
-        previous_ms = event.unix_ms;
+        // A replica records a repair before its start, which is no sign that the cluster was working.
+        if !matches!(event.details, EventDetails::SetAside { .. }) {
+            previous_ms = event.unix_ms;
+        }
     }
     all.extend(tenure.and_then(|tenure| tenure.open).filter(|_| !has_leader));
     all
@@ -101,7 +115,10 @@ impl Tenure {
         let is_in_term = event.term == self.term;
         let is_witness = is_leader || !self.missed.contains(&author);
         match &event.details {
-            Started { last_entry_unix_ms, .. } if is_witness => {
+            Started { .. } | Resumed => {
+                let last_entry_unix_ms =
+                    if let Started { last_entry_unix_ms, .. } = event.details { last_entry_unix_ms } else { None };
+                self.missed.insert(author);
                 let is_first_record = self.open.is_none();
                 let outage = self.suspect(at);
                 outage.is_only_suspected &= !is_leader;
@@ -125,15 +142,29 @@ impl Tenure {
                 self.open.take_if(|it| it.transfer_reason.as_ref().is_some_and(goes_on) && !it.has_lost_majority);
             }
             QuorumLost if is_leader => self.begin(at).has_lost_majority = true,
-            Resumed if is_leader && self.open.is_some() => _ = self.begin(at),
             QuorumBack if is_leader => return self.end(at),
-            QuorumLost if is_witness => self.suspect(at).has_lost_majority = true,
-            Isolated if is_leader => _ = self.suspect(at),
+            QuorumLost if is_witness => {
+                // The follower that lost its majority earlier was cut off, because this one still had a leader then.
+                self.open.take_if(|it| it.is_only_suspected && it.has_lost_majority && it.pause.was_noticed);
+                self.missed.insert(author);
+                self.suspect(at).has_lost_majority = true;
+            }
+            // If the leader's events are missing, this is all that shows a stop of the whole cluster.
+            Stopping => {
+                self.stopped.insert(author);
+                if self.stopped.len() > 1 {
+                    self.suspect(at);
+                }
+            }
+            Isolated if is_leader => {
+                self.is_isolated = true;
+                self.suspect(at);
+            }
             Isolated => _ = self.missed.insert(author),
             FollowerLost { replica, .. } if is_leader => {
                 self.missed.insert(*replica);
                 // A leader that is cut off misses its followers too.
-                if self.open.as_ref().is_some_and(|it| it.has_lost_majority || !it.pause.was_noticed) {
+                if !self.is_isolated {
                     self.dismiss();
                 }
             }
@@ -143,9 +174,11 @@ impl Tenure {
             }
             CaughtUp { .. } => {
                 self.missed.remove(&author);
+                self.stopped.remove(&author);
+                self.is_isolated &= !is_leader;
                 self.dismiss();
                 // A leader that was paused records neither the loss of its majority nor its return.
-                if self.open.as_ref().is_some_and(|it| it.has_lost_majority) {
+                if self.open.as_ref().is_some_and(|it| it.has_lost_majority || !it.pause.was_noticed) {
                     return self.end(at);
                 }
             }

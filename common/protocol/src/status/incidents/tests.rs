@@ -110,7 +110,8 @@ impl Night {
 
     /// The history as the terminal shows it. The replicas that are down send no events.
     fn history(&self) -> String {
-        let present = Present { unread: self.down.clone(), has_leader: self.down.len() < 2 };
+        let present =
+            Present { unread: self.down.clone(), has_leader: self.down.len() < 2 && !self.down.contains(&self.leader) };
         let history = History::of(self.events.iter().filter(|(id, _)| !self.down.contains(id)));
         let entry = |it: &Incident| format!("{}  {}\n  {}\n", utc(it.at), it.title, it.verdict());
         Incident::all(&history, &present).iter().map(entry).collect()
@@ -147,6 +148,20 @@ fn the_history_of_each_night_reads_as_recorded() {
     night.wait(HOUR_MS).lose(1, true).wait(HOUR_MS).lose(3, false).wait(MINUTE_MS).down.remove(&3);
     night.note(3, Resumed).note(2, QuorumBack).catch_up(2).catch_up(3);
     show("The only other voter waits for a paused leader", &night);
+
+    let mut night = Night::new();
+    night.wait(HOUR_MS).note(1, Stopping).note(2, Stopping).note(3, Stopping).wait(HOUR_MS).start(1).start(2);
+    night.note(2, LeaderLost { leader: 3, exited: true }).start(3).elect(3).catch_up(1).catch_up(2).catch_up(3);
+    night.wait(HOUR_MS).note(2, LeaderLost { leader: 3, exited: true }).down.insert(3);
+    night
+        .elect(2)
+        .wait(100)
+        .start(3)
+        .catch_up(3)
+        .wait(HOUR_MS)
+        .note(2, Transferring { to: 3, reason: TRANSFER_ON_REQUEST.into() });
+    night.elect(3).wait(HOUR_MS).lose(3, true);
+    show("The replica that has led most of the time is down, and its records with it", &night);
 
     let mut night = Night::new();
     night.wait(HOUR_MS).note(1, Stopping).lose(1, true).wait(3_000).bring_back(1);
@@ -196,6 +211,39 @@ fn the_history_of_each_night_reads_as_recorded() {
     night.events.get_mut(&1).unwrap()[0].log = Some(Default::default());
     night.catch_up(1);
     show("A replacement takes the records of replica 1 with it", &night);
+
+    let mut night = Night::new();
+    night.wait(HOUR_MS).restart_all().wait(HOUR_MS).lose(1, true).wait(HOUR_MS);
+    night.last_trade = Some(night.now);
+    night
+        .wait(3 * HOUR_MS)
+        .note(2, SetAside { directory: "corrupt-1".into(), reason: "a bit".into() })
+        .start(1)
+        .start(2);
+    night.last_trade = Some(night.now);
+    night
+        .start(3)
+        .elect(3)
+        .catch_up(1)
+        .catch_up(2)
+        .catch_up(3)
+        .wait(HOUR_MS)
+        .note(3, Snapshot { index: 9 })
+        .wait(8_000);
+    night.note(3, Resumed).note(1, Resumed).note(2, Resumed).catch_up(3).catch_up(1).catch_up(2);
+    show("A power failure while one replica is down, which corrupts another; later, all are paused", &night);
+
+    let mut night = Night::new();
+    night.wait(HOUR_MS).note(1, Stopping).lose(1, true).lose(2, true).wait(MINUTE_MS).bring_back(2).bring_back(1);
+    night.wait(HOUR_MS).note(3, Isolated).lose(3, false).down.clear();
+    night.wait(3_000).note(3, FollowerLost { replica: 1, reason: "silent".into() }).note(3, Healed).catch_up(3);
+    night.wait(HOUR_MS).lose(1, true).wait(MINUTE_MS).note(2, Removing { replica: 1 }).down.clear();
+    night.wait(HOUR_MS).start(3);
+    show("A crash during a restart, a false accusation, a removal, and a replica that is still catching up", &night);
+
+    let mut night = Night::new();
+    night.wait(HOUR_MS).note(1, QuorumLost).wait(4 * HOUR_MS).note(2, QuorumLost).down.insert(3);
+    show("A follower is cut off long before the leader goes", &night);
 
     if std::env::var_os("UPDATE_DOCS").is_some() {
         std::fs::write(FILE, &text).unwrap();

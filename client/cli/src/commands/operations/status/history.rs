@@ -33,7 +33,7 @@ const STEP_INDENT: &str = "                ";
 struct HistoryReport {
     /// Oldest first, so that the last one is next to the prompt.
     recoveries: Vec<Recovery>,
-    /// Set if a replica has dropped its events from before this time.
+    /// Set if events from before this time are gone, for lack of room or through a restore.
     complete_since: Option<Timestamp>,
     /// The replicas that have sent no events.
     unread: Vec<ReplicaId>,
@@ -111,7 +111,7 @@ impl Report for HistoryReport {
             let count = counted(left_out.len() as u64, "earlier incident");
             notes.push(format!("left out: {count}, {planned} of them planned; --output json lists all"));
         }
-        notes.extend(self.complete_since.map(|time| format!("events before {} were dropped", utc(time.millis()))));
+        notes.extend(self.complete_since.map(|time| format!("events before {} are gone", utc(time.millis()))));
         notes.extend(self.unread.iter().map(|id| format!("replica {id} sends no events, so some may be missing")));
         notes.push("full disks, and failures of a frontend or the catalog, are not recorded".into());
         lines.extend(notes);
@@ -128,10 +128,12 @@ pub(super) async fn print(context: &Context) -> Result<()> {
     let unread = replicas.iter().map(|replica| replica.id).filter(|id| !events.contains_key(id)).collect();
     let present = Present { unread, has_leader: overview.ready_leader().is_some() };
     let history = History::of(&events);
+    // A restore sets the events aside with the rest of the data.
+    let restored = overview.cluster_id().and_then(|id| id.restored_at_ms());
     let now = Timestamp::of(SystemTime::now());
     context.printer.print(&HistoryReport {
         recoveries: Incident::all(&history, &present).iter().map(|incident| Recovery::of(incident, now)).collect(),
-        complete_since: history.complete_since().map(Timestamp::from_millis),
+        complete_since: history.complete_since().max(restored).map(Timestamp::from_millis),
         unread: present.unread.into_iter().collect(),
         now,
     });
@@ -151,6 +153,11 @@ mod tests {
             let title = format!("number {at};");
             Recovery::of(&Incident { at, title, intent, pause: None, ended, failover: None, catch_up: None }, now)
         };
+        let pause = Some(bazaar_protocol::status::incidents::Pause { from: 1_000, was_noticed: true, to: None });
+        let (title, intent) = (String::new(), Intent::Failure);
+        let lasting = Incident { at: 1_000, title, intent, pause, ended: None, failover: None, catch_up: None };
+        assert_eq!(Recovery::of(&lasting, Timestamp::from_millis(5_000)).paused_ms, 4_000);
+
         let recoveries = (0..SHOWN_MAX as u64 + 3).map(recovery).collect();
         let text = HistoryReport { recoveries, complete_since: Some(now), unread: vec![2], now }.to_text(false);
         let is_shown = |at| text.contains(&format!("number {at};"));

@@ -94,14 +94,15 @@ pub(super) fn check_version(
     }
     // A replica of an older cluster has missed a restore, and says nothing about the present one.
     let known = seen.iter().filter_map(|it| Some((it.view.cluster_id.as_ref()?, it.cluster_version?)));
+    let mut remembered = seen.iter().flat_map(|it| [&it.view.cluster_id, &it.expected_cluster]).flatten();
+    let unknown = remembered.find(|id| *id != origin && known.clone().all(|(other, _)| other != *id));
     match known.max_by_key(|(id, reached)| (id.restored_at_ms(), *reached)) {
+        _ if let Some(id) = unknown.filter(|_| seen.len() < configured && version > FIRST) => {
+            Err(VersionConflict::Unknown(id.clone()))
+        }
         // The backup shows that this very cluster was finalized. Its survivors had not applied that, and never will.
         Some((id, _)) if id == origin && !has_quorum(seen, origin) => Ok(()),
         Some((_, reached)) if reached < version => Err(VersionConflict::NotFinalized(reached)),
-        None if seen.len() < configured && version > FIRST => {
-            let mut remembered = seen.iter().flat_map(|it| [&it.view.cluster_id, &it.expected_cluster]).flatten();
-            remembered.find(|id| *id != origin).map_or(Ok(()), |id| Err(VersionConflict::Unknown(id.clone())))
-        }
         _ => Ok(()),
     }
 }
@@ -346,6 +347,8 @@ mod tests {
             ("all disks and a host are lost", vec![empty(1), empty(2)], 2, Ok(())),
             ("the catalog remembers the backup's cluster", vec![expecting("old", 1), empty(2)], 2, Ok(())),
             ("only a silent one could tell", vec![expecting(&first, 1), empty(2)], 2, Err(Unknown(first.clone()))),
+            ("a stale one cannot", vec![finalized(old(1)), expecting(&first, 2)], 2, Err(Unknown(first.clone()))),
+            ("nor a corrupt one", vec![old(1), corrupt(member(2, &first))], 2, Err(Unknown(first.clone()))),
             ("no version is lower than the first", vec![expecting(&first, 1), empty(2)], 1, Ok(())),
             ("all disks are corrupt", [1, 2, 3].map(|id| corrupt(member(id, &first))).into(), 2, Ok(())),
         ] {
