@@ -11,8 +11,8 @@
 //! - [`frontends`] tells a leader to transfer leadership if frontends reach only another replica.
 //! - [`preference`] tells a leader to transfer leadership to a replica that the configuration prefers, or that is much
 //!   closer to a quorum.
-//! - [`stalls`] tells a leader to resign if its reads hang, and a follower's do not.
-//! - [`successors`] chooses the voter that takes over.
+//! - `stalls.rs` tells a leader to resign if its reads hang, and a follower's do not.
+//! - `successors.rs` chooses the voter that takes over.
 //! - [`followers`] tracks which followers lag or are silent, and [`roster`] lists the frontends for operators.
 //! - [`transfer`] carries out a transfer. `heartbeats.rs` silences a leader that cannot commit.
 //!

@@ -9,7 +9,7 @@
 //! - [`types`] defines the ids and entries that we use with openraft.
 //! - [`log_store`] stores the entries and the vote. [`data_dir`] defines the file layout.
 //! - [`fault`] classifies storage errors. The kind decides whether the replica repairs itself or exits.
-//! - [`waits`] measures how long the disk keeps reads waiting.
+//! - `waits.rs` measures how long the disk keeps reads waiting.
 //! - [`status`] is a summary of Raft's state, and decides whether this replica may accept a request.
 //! - [`events`] and [`problems`] record for operators what has happened, and what is wrong now.
 //! - [`ports`] lets an operator change the ports of a member.
