@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use bazaar_harness::{faults::disk::files, project};
 use regex::Regex;
 
-const README_WORDS_MAX: usize = 1_300;
+const README_WORDS_MAX: usize = 1_200;
 const OUTSIDE_DOCS: [&str; 11] = [
     "README.md",
     "ARCHITECTURE.md",
