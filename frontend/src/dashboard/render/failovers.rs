@@ -460,6 +460,15 @@ mod tests {
     }
 
     #[test]
+    fn a_long_list_of_incidents_says_where_the_earlier_ones_are() {
+        for (incidents, has_note) in [(SHOWN_MAX, false), (SHOWN_MAX + 1, true)] {
+            let html = shown(vec![observed(&[]).remove(0); incidents]);
+            assert_eq!(html.matches("class=\"failover\"").count(), SHOWN_MAX);
+            assert_eq!(html.contains("bazaar status --history"), has_note);
+        }
+    }
+
+    #[test]
     fn each_picture_shows_the_moment_of_its_step() {
         let ObservedIncident { incident, outage } = observed(&[fixtures::outage()]).remove(0);
         let failover = incident.failover.unwrap();

@@ -14,7 +14,7 @@ use crate::state_machine::{
     families::ORDERS,
     index::{LAG_ORDERS_MAX, Listed, ROW_ORDERS_MAX, SEARCHED_ORDERS_MAX, STEP_ORDERS_MAX},
     reads::QUERY_CHANGES_MAX,
-    store::STEP_BYTES,
+    store::{LOOKUP_KEYS_MAX, STEP_BYTES},
 };
 
 /// Reads all pages. `read` takes the cursor and returns a page and the next cursor, if any.
@@ -301,4 +301,19 @@ fn copies_and_scrubs_that_take_several_steps_miss_no_row() {
     });
     assert!(expected.len() >= 2, "the orders take only {} steps", expected.len() + 1);
     assert_eq!(steps.concat(), expected);
+}
+
+/// A leader without disk space looks up the keys of a whole batch at once. A retry that missed its outcome there would
+/// be told that its trade has not happened.
+#[test]
+fn more_keys_than_one_lookup_takes_each_get_their_own_outcome() {
+    let (_directory, state) = open();
+    apply(&state, 1, &listed());
+    let trades = Vec::from_iter((0..=2 * LOOKUP_KEYS_MAX).map(|number| trade(&number.to_string(), "A", Buy, 1)));
+    let decisions = apply(&state, 2, &Command::new(trades.clone()));
+    let mut expected = Vec::from_iter(decisions.iter().map(|first| first.outcome().map(Decision::Replayed)));
+    let mut operations = Vec::from_iter(trades.into_iter().map(Operation::from));
+    operations.insert(LOOKUP_KEYS_MAX, trade("new", "A", Buy, 1).into());
+    expected.insert(LOOKUP_KEYS_MAX, Some(Decision::NoSpace));
+    assert_eq!(state.decide_without_log(&operations).unwrap().0, expected);
 }
