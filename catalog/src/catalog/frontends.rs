@@ -52,7 +52,8 @@ pub(super) struct Frontends {
     leases: LeaseConfig,
     /// The leader's recent commit latency, the baseline for frontend delays.
     pub(super) commit_time: Duration,
-    /// Open and recently closed links.
+    /// Open and recently closed links. A link must stay here for as long as it is served. Otherwise its frontend would
+    /// get no lease and no invalidation, and would have no reason to reconnect.
     connections: BTreeMap<CacheId, Connection>,
     /// The delay budget of each frontend. The key is the location, so that a restart does not reset the budget.
     budgets: HashMap<Location, DelayBudget>,
@@ -87,12 +88,24 @@ impl Frontends {
             // The table is full, so drop the closed links. They are kept only for the status and the delay budgets.
             self.connections.retain(|_, connection| connection.link.is_open());
         }
-        // A frontend that listens on 0.0.0.0 learns its address from its first link to a replica, which can come after
-        // its first link to the catalog. So remove the links that the same process (`incarnation`) opened under another
-        // address. Otherwise the status would show them as a lost frontend.
-        self.connections.retain(|_, other| other.incarnation != incarnation || other.location == location);
         self.budgets.entry(location.clone()).or_insert_with(|| DelayBudget::new(self.leases, now));
         self.connections.insert(cache, Connection { location, incarnation, link, open_at: now });
+        self.forget_other_locations();
+    }
+
+    /// Forgets the closed links of each process that has an open link at another location. Otherwise the status would
+    /// show them as lost frontends. A frontend that listens on 0.0.0.0 changes its location when it learns its address
+    /// from a replica, and so does one whose connections pass through a NAT with several addresses.
+    ///
+    /// The order of arrival does not tell which link the frontend uses, because a connection attempt that it has given
+    /// up can arrive last. So only the link's end shows that it is unused.
+    fn forget_other_locations(&mut self) {
+        let open = self.connections.values().filter(|connection| connection.link.is_open());
+        let locations: HashMap<u64, Location> = open.map(|it| (it.incarnation, it.location.clone())).collect();
+        self.connections.retain(|_, connection| {
+            let has_moved = locations.get(&connection.incarnation).is_some_and(|open| *open != connection.location);
+            connection.link.is_open() || !has_moved
+        });
     }
 
     /// Forgets a frontend that shut down cleanly, along with the closed links of earlier processes at its location.
@@ -105,6 +118,7 @@ impl Frontends {
     /// Forgets links that have been closed for [`LOST_FOR_MAX`], and the budgets of frontends that have no link left.
     /// Call this once per renewal interval.
     pub(super) fn tick(&mut self, now: MonotonicTime) {
+        self.forget_other_locations();
         self.connections.retain(|_, connection| {
             if connection.link.is_open() {
                 connection.open_at = now;

@@ -152,6 +152,16 @@ async fn a_trade_is_exposed_only_after_the_frontend_has_acknowledged() {
     catalog.stop().await;
 }
 
+/// Waits until the catalog lists exactly the frontends with these addresses.
+async fn until_frontends_are(catalog: &RunningCatalog, expected: &[&str]) {
+    let are_listed = || async {
+        let listed = body(catalog.get("/frontends").await).await;
+        let addresses = listed["data"].as_array().unwrap().iter().map(|frontend| frontend["public"].as_str().unwrap());
+        addresses.eq(expected.iter().copied()).then_some(())
+    };
+    eventually(&format!("the frontends are {expected:?}"), are_listed).await;
+}
+
 #[tokio::test]
 async fn a_frontend_that_has_learned_its_address_is_listed_once() {
     let cluster = Cluster::start().await;
@@ -161,9 +171,27 @@ async fn a_frontend_that_has_learned_its_address_is_listed_once() {
     drop(catalog.connect_as(1, "0.0.0.0:8080").await);
     drop(catalog.connect_as(2, "10.0.0.2:8080").await);
     let _link = catalog.connect_as(1, "10.0.0.1:8080").await;
-    let listed = body(catalog.get("/frontends").await).await;
-    let addresses: Vec<_> = listed["data"].as_array().unwrap().iter().map(|frontend| &frontend["public"]).collect();
-    assert_eq!(addresses, ["10.0.0.1:8080", "10.0.0.2:8080"]);
+    until_frontends_are(&catalog, &["10.0.0.1:8080", "10.0.0.2:8080"]).await;
+    catalog.stop().await;
+}
+
+/// A connection attempt that the frontend has given up can reach the catalog after the one that succeeded.
+#[tokio::test]
+async fn a_late_link_from_the_same_frontend_does_not_displace_the_one_in_use() {
+    let cluster = Cluster::with_leases(3_000, LONG_LEASE_MS).await;
+    let directory = tempfile::tempdir().unwrap();
+    let catalog = cluster.catalog(directory.path()).await;
+    catalog.until_listed().await;
+    // This lost frontend must still be listed at the end, so the late link cannot disappear merely by its age.
+    drop(catalog.connect_as(2, "10.0.0.2:8080").await);
+    let mut link = catalog.connect_as(1, "10.0.0.1:8080").await;
+    let late = catalog.connect_as(1, "0.0.0.0:8080").await;
+
+    link.send(&FrontendToCatalog::Renew { asked_at: Duration::ZERO, wants_lease: true }, None);
+    let Some((CatalogToFrontend::Renewed { lease, .. }, _)) = link.receive().await else { panic!("no renewal") };
+    assert!(lease.is_some(), "the link in use gets no lease");
+    drop(late);
+    until_frontends_are(&catalog, &["10.0.0.1:8080", "10.0.0.2:8080"]).await;
     catalog.stop().await;
 }
 
