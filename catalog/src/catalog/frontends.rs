@@ -108,11 +108,17 @@ impl Frontends {
         });
     }
 
-    /// Forgets a frontend that shut down cleanly, along with the closed links of earlier processes at its location.
+    /// Forgets a frontend that shut down cleanly, with all its links, and the closed links of earlier processes at its
+    /// location.
     pub(super) fn leave(&mut self, cache: CacheId) {
-        if let Some(left) = self.connections.remove(&cache) {
-            self.connections.retain(|_, other| other.location != left.location || other.link.is_open());
-        }
+        let Some(left) = self.connections.remove(&cache) else { return };
+        self.connections.retain(|_, other| {
+            if other.incarnation == left.incarnation {
+                other.link.close();
+                return false;
+            }
+            other.location != left.location || other.link.is_open()
+        });
     }
 
     /// Forgets links that have been closed for [`LOST_FOR_MAX`], and the budgets of frontends that have no link left.

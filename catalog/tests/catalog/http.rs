@@ -185,13 +185,20 @@ async fn a_late_link_from_the_same_frontend_does_not_displace_the_one_in_use() {
     // This lost frontend must still be listed at the end, so the late link cannot disappear merely by its age.
     drop(catalog.connect_as(2, "10.0.0.2:8080").await);
     let mut link = catalog.connect_as(1, "10.0.0.1:8080").await;
-    let late = catalog.connect_as(1, "0.0.0.0:8080").await;
-
-    link.send(&FrontendToCatalog::Renew { asked_at: Duration::ZERO, wants_lease: true }, None);
-    let Some((CatalogToFrontend::Renewed { lease, .. }, _)) = link.receive().await else { panic!("no renewal") };
-    assert!(lease.is_some(), "the link in use gets no lease");
+    let mut late = catalog.connect_as(1, "10.0.0.3:8080").await;
+    // The catalog cannot tell which of the two is in use.
+    for (which, link) in [("first", &mut link), ("second", &mut late)] {
+        link.send(&FrontendToCatalog::Renew { asked_at: Duration::ZERO, wants_lease: true }, None);
+        let Some((CatalogToFrontend::Renewed { lease, .. }, _)) = link.receive().await else { panic!("no renewal") };
+        assert!(lease.is_some(), "the {which} link gets no lease");
+    }
     drop(late);
     until_frontends_are(&catalog, &["10.0.0.1:8080", "10.0.0.2:8080"]).await;
+
+    // A clean shutdown leaves no link behind that would look like a lost frontend.
+    let _late = catalog.connect_as(1, "10.0.0.3:8080").await;
+    link.send(&FrontendToCatalog::Leave, None);
+    until_frontends_are(&catalog, &["10.0.0.2:8080"]).await;
     catalog.stop().await;
 }
 
