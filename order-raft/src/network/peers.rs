@@ -212,6 +212,9 @@ pub(super) struct DialFailure {
 /// The result of the last dial; `None` before the first one.
 pub(super) type Dialed = Option<Result<LinkSender<ToPeer>, DialFailure>>;
 
+/// The sending end of a link that a peer has dialed.
+type AcceptedLink = LinkSender<Extensible<PeerStatus>>;
+
 /// One other replica: the links that this replica has dialed to it, and what is known about it.
 #[derive(Debug, Default)]
 pub(crate) struct Peer {
@@ -239,8 +242,8 @@ pub(crate) struct Acknowledged {
 pub(crate) struct PeerState {
     /// The peer's last status, and when it arrived. It is kept after the link has closed.
     pub(crate) status: Option<(PeerStatus, Instant)>,
-    /// The newest links that the peer has dialed to this replica, indexed by [`LinkKind`].
-    pub(super) accepted: [Option<LinkSender<Extensible<PeerStatus>>>; 2],
+    /// The links that the peer has dialed to this replica, indexed by [`LinkKind`], oldest first.
+    accepted: [Vec<AcceptedLink>; 2],
     /// When the peer's last append arrived. Before its first append, this is when it opened its first link.
     pub(super) heard_at: Option<Instant>,
     /// How much of the message on the bulk link has arrived before, over links that broke.
@@ -296,6 +299,24 @@ impl Resent {
 }
 
 impl PeerState {
+    /// Records a link that the peer has just dialed, and forgets the closed ones of that kind. An open link stays,
+    /// because the new one may be a connection attempt that the peer has given up, and that arrives late.
+    pub(super) fn accept(&mut self, kind: LinkKind, link: AcceptedLink) {
+        self.heard_at.get_or_insert_with(Instant::now);
+        let links = &mut self.accepted[kind as usize];
+        if let Some(broken) = links.last().filter(|_| kind == LinkKind::Bulk) {
+            self.resent.note_break(broken.partly_received_bytes());
+        }
+        links.retain(LinkSender::is_open);
+        links.push(link);
+    }
+
+    /// The bulk link that the peer uses: the newest open one, or the last one if all are closed.
+    fn bulk_link(&self) -> Option<&AcceptedLink> {
+        let links = &self.accepted[LinkKind::Bulk as usize];
+        links.iter().rfind(|link| link.is_open()).or(links.last())
+    }
+
     /// When this replica last received an append from the peer, or a part of one. Before the first append, it is when
     /// the peer first connected. `None` if the peer has never connected.
     pub(crate) fn last_sign_of_life(&self) -> Option<Instant> {
@@ -306,7 +327,7 @@ impl PeerState {
 
     /// When a new part of a large append or snapshot chunk last arrived from the peer.
     fn partly_received_at(&self) -> Option<Instant> {
-        let link = self.accepted[LinkKind::Bulk as usize].as_ref()?;
+        let link = self.bulk_link()?;
         link.partly_received_at().filter(|_| self.resent.is_exceeded_by(link.partly_received_bytes()))
     }
 

@@ -54,6 +54,18 @@ async fn an_append_that_takes_longer_than_any_timeout_arrives_over_one_connectio
 }
 
 #[tokio::test]
+async fn a_link_that_arrives_late_does_not_hide_the_progress_on_the_one_in_use() {
+    let server = TestServer::start(TestPeer::responsive()).await;
+    let mut network = network(CLUSTER);
+    let mut client = network.new_client(SERVER_ID, &narrow_link(&server).await).await;
+    client.append_entries(append(1), option()).await.unwrap().unwrap();
+    drop(snapshot_connection(&server).await);
+    let sending = tokio::spawn(async move { client.append_entries(large(2), option()).await });
+    eventually("the follower sees the append arrive", || server.peers.is_receiving(FIRST)).await;
+    sending.abort();
+}
+
+#[tokio::test]
 async fn a_late_reply_counts_for_its_own_heartbeat_and_not_for_later_ones() {
     let peer = TestPeer::paused();
     let server = TestServer::start(peer.clone()).await;
