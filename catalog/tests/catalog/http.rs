@@ -17,8 +17,12 @@ use bazaar_runtime::{
     security::{auth::tokens::hash, tls::Identity},
 };
 use bazaar_shop::{StockName, order::Decision};
-use bazaar_test_support::certificates;
+use bazaar_test_support::{
+    certificates,
+    wait::{POLL_INTERVAL, WAIT_MAX},
+};
 use serde_json::{Value, json};
+use tokio::time::{sleep, timeout};
 
 use crate::support::{Cluster, LONG_LEASE_MS, RunningCatalog, eventually};
 
@@ -187,17 +191,26 @@ async fn a_late_link_from_the_same_frontend_does_not_displace_the_one_in_use() {
     let mut link = catalog.connect_as(1, "10.0.0.1:8080").await;
     let mut late = catalog.connect_as(1, "10.0.0.3:8080").await;
     // The catalog cannot tell which of the two is in use.
-    for (which, link) in [("first", &mut link), ("second", &mut late)] {
-        link.send(&FrontendToCatalog::Renew { asked_at: Duration::ZERO, wants_lease: true }, None);
-        let Some((CatalogToFrontend::Renewed { lease, .. }, _)) = link.receive().await else { panic!("no renewal") };
-        assert!(lease.is_some(), "the {which} link gets no lease");
+    for link in [&mut link, &mut late] {
+        let renewing = async {
+            // A link whose first ping has met a stall of the machine looks too far away for a while.
+            loop {
+                link.send(&FrontendToCatalog::Renew { asked_at: Duration::ZERO, wants_lease: true }, None);
+                if let (CatalogToFrontend::Renewed { lease: Some(_), .. }, _) = link.receive().await.unwrap() {
+                    return;
+                }
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        timeout(WAIT_MAX, renewing).await.expect("each link gets a lease");
     }
     drop(late);
     until_frontends_are(&catalog, &["10.0.0.1:8080", "10.0.0.2:8080"]).await;
 
     // A clean shutdown leaves no link behind that would look like a lost frontend.
-    let _late = catalog.connect_as(1, "10.0.0.3:8080").await;
+    let mut late = catalog.connect_as(1, "10.0.0.3:8080").await;
     link.send(&FrontendToCatalog::Leave, None);
+    assert!(timeout(WAIT_MAX, late.receive()).await.expect("the other link is closed").is_none());
     until_frontends_are(&catalog, &["10.0.0.2:8080"]).await;
     catalog.stop().await;
 }

@@ -311,12 +311,6 @@ impl PeerState {
         links.push(link);
     }
 
-    /// The bulk link that the peer uses: the newest open one, or the last one if all are closed.
-    fn bulk_link(&self) -> Option<&AcceptedLink> {
-        let links = &self.accepted[LinkKind::Bulk as usize];
-        links.iter().rfind(|link| link.is_open()).or(links.last())
-    }
-
     /// When this replica last received an append from the peer, or a part of one. Before the first append, it is when
     /// the peer first connected. `None` if the peer has never connected.
     pub(crate) fn last_sign_of_life(&self) -> Option<Instant> {
@@ -325,10 +319,11 @@ impl PeerState {
         self.heard_at.max(self.partly_received_at())
     }
 
-    /// When a new part of a large append or snapshot chunk last arrived from the peer.
+    /// When a new part of a large append or snapshot chunk last arrived from the peer, on any of its links.
     fn partly_received_at(&self) -> Option<Instant> {
-        let link = self.bulk_link()?;
-        link.partly_received_at().filter(|_| self.resent.is_exceeded_by(link.partly_received_bytes()))
+        let links = self.accepted[LinkKind::Bulk as usize].iter();
+        let progressing = links.filter(|link| self.resent.is_exceeded_by(link.partly_received_bytes()));
+        progressing.filter_map(LinkSender::partly_received_at).max()
     }
 
     /// Whether the follower is receiving a snapshot, or has just installed one and will need the entries after it.

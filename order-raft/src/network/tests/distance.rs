@@ -59,7 +59,7 @@ async fn a_link_that_arrives_late_does_not_hide_the_progress_on_the_one_in_use()
     let mut network = network(CLUSTER);
     let mut client = network.new_client(SERVER_ID, &narrow_link(&server).await).await;
     client.append_entries(append(1), option()).await.unwrap().unwrap();
-    drop(snapshot_connection(&server).await);
+    let _late = snapshot_connection(&server).await;
     let sending = tokio::spawn(async move { client.append_entries(large(2), option()).await });
     eventually("the follower sees the append arrive", || server.peers.is_receiving(FIRST)).await;
     sending.abort();
