@@ -12,7 +12,7 @@ use std::{
     sync::Arc,
 };
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use bazaar_runtime::storage::{
     data_dir::write_durably,
     files::{Scratch, remove_directory, rename_durably},
@@ -205,6 +205,8 @@ impl Generations {
         }
         // Entries may be applied while the checkpoint is created, so read the position from the checkpoint.
         let position = StateDb::position_in(&draft)?;
+        // If the draft was deleted meanwhile, opening it has left an empty directory in its place.
+        ensure!(draft.join("CURRENT").exists(), "{} was deleted", draft.display());
         let path = self.snapshots.join(checkpoint_name(position.last_applied));
         // If nothing was applied since the last checkpoint, keep that one: a follower may be receiving its files.
         if path.exists() && self.is_newest(&path) && newest == Newest::Trusted {
