@@ -19,6 +19,7 @@ async fn the_data_directories_and_backups_of_all_releases_can_be_used() -> Resul
     let mut check = Command::new(project().join("scripts/build/freeze"));
     check.arg("--check").arg(binary("bazaar").parent().context("the program is in no directory")?);
     let done = run(check)?;
-    ensure!(done.status.success() && done.out.contains(": ok"), "{}{}", done.out, done.err);
+    let has_opened = |release| done.out.contains(&format!("{release}: ok"));
+    ensure!(done.status.success() && ["74b9ef1c", "030ad915"].into_iter().all(has_opened), "{}{}", done.out, done.err);
     Ok(())
 }
