@@ -85,7 +85,7 @@ mod tests {
             Vec::from_iter(entry.items.iter().map(|item| item["text"].as_str().unwrap().to_owned()))
         };
         assert_eq!(seen_by(alice).await, ["alice buys", "alice holds", "restock"]);
-        assert_eq!(seen_by(Sender::Anonymous).await, ["nobody buys", "restock"]);
+        assert_eq!(seen_by(Sender::Anonymous).await, ["restock"]);
         assert_eq!(seen_by(Sender::Unrestricted).await.len(), 8);
     }
 }

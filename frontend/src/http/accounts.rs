@@ -68,7 +68,7 @@ pub(super) async fn account(
 /// What a token permits.
 #[derive(Serialize, ToSchema)]
 struct Token {
-    /// Missing if the request has needed no token.
+    /// Missing if tokens are off.
     #[serde(skip_serializing_if = "Option::is_none")]
     name: Option<String>,
     /// All scopes if tokens are off.

@@ -72,6 +72,11 @@ fn permission(request: &Request, auth: &Auth) -> Option<Permission> {
         (_, "/" | "/ui" | "/ui/page.css" | "/ui/page.js" | "/ui/api.js" | "/ui/dom.js" | "/ui/market.js") => None,
         (_, "/ui/entry.js" | "/ui/playground.js" | "/ui/replay.js") => None,
         (_, path) if path.starts_with("/docs/") => None,
+        (&Method::GET | &Method::HEAD, path)
+            if matches!(path, "/stocks" | "/lookup") || path.starts_with("/stocks/") =>
+        {
+            auth.lookup_permission(request.headers())
+        }
         (&Method::GET | &Method::HEAD, _) => Some(Permission::Read),
         (_, "/admin/stocks") => Some(Permission::Manage),
         // An administrator does not need the `trade` scope to change or end a hold or to return an order.

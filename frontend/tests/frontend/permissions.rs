@@ -43,9 +43,9 @@ const TOKENS: [Token; 10] = [
 enum Sender {
     /// The cluster has no tokens.
     TokensAreOff,
-    /// The request has no token, and reads need one.
+    /// The request has no token, and lookups need one.
     Nobody,
-    /// The request has no token, and reads need none.
+    /// The request has no token, and lookups need none.
     Anonymous,
     /// The request has a token that is not in the file.
     Stranger,
@@ -55,6 +55,7 @@ enum Sender {
 /// A permission that a request requires. The frontend checks them in the order listed in the test case.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Need {
+    Lookup,
     Read,
     Trade,
     /// The request changes an existing basket or order.
@@ -100,7 +101,7 @@ impl Sender {
         };
         match (self, need) {
             (Self::Stranger, _) => unauthenticated("the token is invalid or has expired"),
-            (Self::Nobody, _) | (Self::Anonymous, Trade | TradeOrAdmin | Manage | Bob) => {
+            (Self::Nobody, _) | (Self::Anonymous, Read | Trade | TradeOrAdmin | Manage) => {
                 unauthenticated("missing token (expected one header 'Authorization: Bearer TOKEN')")
             }
             (_, TradeOrAdmin) if self.has("admin") => None,
@@ -111,7 +112,7 @@ impl Sender {
             (_, Bob) if self.account() == Some("alice") => {
                 forbidden("the token is bound to account 'alice'; use another token for account 'bob'")
             }
-            (_, Read | Price | TokenParameter | Bob) => None,
+            (_, Lookup | Read | Price | TokenParameter | Bob) => None,
         }
     }
 }
@@ -128,7 +129,7 @@ struct Case {
 fn reads() -> Vec<Case> {
     let cases: [(&[Need], u16, &[&str]); 7] = [
         (&[], 200, &["/livez", "/readyz", "/openapi.json", "/docs", "/docs/", "/", "/ui", "/ui/page.js"]),
-        (&[Read], 200, &["/stocks", "/stocks/GameStart", "/stocks?stock_name=GameStart", "/lookup?stock=GameStart"]),
+        (&[Lookup], 200, &["/stocks", "/stocks/GameStart", "/stocks?stock_name=GameStart", "/lookup?stock=GameStart"]),
         (&[Read], 200, &["/orders", "/events", "/baskets", "/leader", "/token"]),
         (&[Read], 200, &["/orders/stream", "/events/stream", "/ui/events"]),
         (&[Read], 404, &["/orders/1", "/orders?order_no=1", "/order?order_number=1", "/orders/by-key/a%2Fb"]),
@@ -334,17 +335,14 @@ async fn the_table_has_every_described_route_with_its_prices_and_accounts() {
 }
 
 #[tokio::test]
-async fn a_bound_token_reads_only_its_own_account_and_an_anonymous_sender_none() {
-    let (bazaar, _directory) = with_tokens("anonymous_reads = true").await;
+async fn a_bound_token_reads_only_its_own_account() {
+    let (bazaar, _directory) = with_tokens("").await;
     for owner in ["bob", "alice"] {
         bazaar.shared.world().add_order("BoarCo", owner);
         bazaar.shared.world().add_hold("trader", owner, 1);
     }
-    for (token, visible) in [(Some("reader"), &[1, 2][..]), (Some("alice-reads"), &[2]), (None, &[])] {
-        let get = |path: &str| {
-            let request = bazaar.client.get(format!("http://{}{path}", bazaar.public));
-            if let Some(token) = token { request.bearer_auth(token) } else { request }
-        };
+    for (token, visible) in [("reader", &[1, 2][..]), ("alice-reads", &[2])] {
+        let get = |path: &str| bazaar.client.get(format!("http://{}{path}", bazaar.public)).bearer_auth(token);
         for has_index in [true, false] {
             bazaar.shared.world().has_index = has_index;
             for (path, id) in [("/orders", "number"), ("/events", "number"), ("/baskets", "id")] {

@@ -169,10 +169,11 @@ async fn a_token_counts_only_for_its_own_request_and_unknown_routes_need_none() 
 }
 
 #[tokio::test]
-async fn anonymous_reads_do_not_allow_anonymous_trades() {
+async fn anonymous_reads_allow_only_lookups() {
     let (bazaar, _dir) = guarded("anonymous_reads = true").await;
     assert_eq!(bazaar.get("/stocks/GameStart").await.status, 200);
-    assert!(bazaar.get("/ui").await.text.contains("replica 2"));
+    assert!(!bazaar.get("/ui").await.text.contains("replica 2"));
+    bazaar.get("/orders").await.assert_error(401, "unauthenticated", NO_TOKEN);
     bazaar.get_as("nobody", "/stocks/GameStart").await.assert_error(401, "unauthenticated", UNKNOWN_TOKEN);
     bazaar.post("/orders", TRADE).await.assert_error(401, "unauthenticated", NO_TOKEN);
 }

@@ -184,7 +184,7 @@ async fn a_manager_counts_and_closes_a_stock_and_a_hold_is_changed() -> Result<(
 
 #[tokio::test]
 #[cfg_attr(not(feature = "browser"), ignore = "needs a browser")]
-async fn bound_tokens_and_anonymous_readers_see_nothing_of_other_accounts() -> Result<()> {
+async fn a_bound_token_sees_nothing_of_other_accounts_and_a_visitor_nothing() -> Result<()> {
     let directory = TempDir::new()?;
     let cluster = Cluster::start_with_tls(1, &(tokens_file(&directory)? + "anonymous_reads = true\n")).await?;
     for (token, account, quantity) in [("till", "bob", 7_777), ("till", "alice", 2), ("alice", "alice", 3)] {
@@ -205,13 +205,10 @@ async fn bound_tokens_and_anonymous_readers_see_nothing_of_other_accounts() -> R
 
     let leader = cluster.leader().await?;
     let last = cluster.health(leader).await?.last_log_index.unwrap_or(0);
-    for (token, expected) in [(Some("guest"), [3, 3, 1, 4]), (Some("alice"), [0, 0, 0, 4]), (None, [0; 4])] {
+    for (token, expected) in [("guest", [3, 3, 1, 4]), ("alice", [0, 0, 0, 4])] {
         let mut text = String::new();
         for index in 0..=last {
-            let mut request = cluster.client().get(format!("{}/ui/log/{leader}/{index}", cluster.url()));
-            if let Some(token) = token {
-                request = request.bearer_auth(token);
-            }
+            let request = cluster.client().get(format!("{}/ui/log/{leader}/{index}", cluster.url())).bearer_auth(token);
             text += &request.send().await?.error_for_status()?.text().await?;
         }
         let found = ["7777", "bob", "confirm", "alice"].map(|secret| text.matches(secret).count());
@@ -220,8 +217,7 @@ async fn bound_tokens_and_anonymous_readers_see_nothing_of_other_accounts() -> R
 
     let fixture = Fixture::open(cluster).await?;
     let page = &fixture.browser;
-    page.wait_for_text("#orders", "No orders").await?;
-    page.wait_for_text("#holds", "No open holds").await?;
+    page.wait_for("the page asks for a token", "!document.querySelector('#sign-in').hidden").await?;
     page.send_keys("#token", "alice\u{e007}").await?;
     page.wait_for_text("#positions", "S1 5 5").await?;
     // Another token created one of the account's two holds and one of its two orders.

@@ -53,9 +53,10 @@ const FRONTEND_PUBLIC: &[Rule] = &[
     (&["GET /ui/api.js", "GET /ui/dom.js", "GET /ui/market.js"], ANYONE, None),
     (&["GET /ui/entry.js", "GET /ui/playground.js", "GET /ui/replay.js"], ANYONE, None),
     (&["GET /ui/events", "GET /ui/log/{replica}/{index}", "GET /leader"], ANYONE, Some(Read)),
-    (&["GET /stocks", "GET /stocks/{name}", "GET /stocks?stock_name=S1", "GET /lookup?stock=S1"], ANYONE, Some(Read)),
+    (&["GET /stocks", "GET /stocks/{name}", "GET /stocks?stock_name=S1", "GET /lookup?stock=S1"], ANYONE, Some(Lookup)),
     (&["GET /orders", "GET /orders/{number}", "GET /orders/by-key/{key}", "GET /orders/stream"], ANYONE, Some(Read)),
-    (&["GET /stocks/", "GET /orders/by-key/"], ANYONE, Some(Read)),
+    (&["GET /stocks/"], ANYONE, Some(Lookup)),
+    (&["GET /orders/by-key/"], ANYONE, Some(Read)),
     (&["GET /orders?order_no=1", "GET /order?order_number=1"], ANYONE, Some(Read)),
     (&["POST /orders", "POST /orders/batch", "POST /order", "POST /ui/control"], ANYONE, Some(Trade)),
     (&["GET /baskets", "GET /baskets/{id}", "GET /token"], ANYONE, Some(Read)),
@@ -155,6 +156,8 @@ enum Certificate {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Scope {
+    /// Like `Read`, but `anonymous_reads` permits it without a token.
+    Lookup,
     Read,
     /// Reading with a token that is not bound to an account.
     AnyAccount,
@@ -232,7 +235,7 @@ impl Settings {
             _ if way != Way::Direct => Verdict::Forbidden,
             None if scope == Some(Manage) => Verdict::Forbidden,
             None => Verdict::Served,
-            Some(Read) if self.anonymous_reads && token.is_none() => Verdict::Served,
+            Some(Lookup) if scopes.contains(&Read) || (self.anonymous_reads && token.is_none()) => Verdict::Served,
             Some(scope) if scopes.contains(&scope) => Verdict::Served,
             Some(_) if scopes.is_empty() => Verdict::Unauthenticated,
             Some(_) => Verdict::Forbidden,

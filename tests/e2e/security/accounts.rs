@@ -93,56 +93,41 @@ async fn tokens_change_only_their_own_accounts_baskets_and_orders() -> Result<()
 }
 
 #[tokio::test]
-async fn bound_tokens_and_anonymous_readers_see_no_other_account() -> Result<()> {
+async fn a_bound_token_sees_no_other_account() -> Result<()> {
     let (cluster, _directory) = &start().await?;
     let accounts = [Some("bob"), Some("alice"), None];
     for account in accounts {
         data(post(cluster, "/orders").bearer_auth("till").json(&trade(account))).await?;
         data(post(cluster, "/baskets").bearer_auth("till").json(&hold(account))).await?;
     }
-    let mut streams = Vec::new();
-    for (token, own) in [(Some("alice"), 2), (None, 3)] {
-        let read = |path: &str| match token {
-            Some(token) => get(cluster, path).bearer_auth(token),
-            None => get(cluster, path),
-        };
-        for path in ["/orders/", "/orders?order_no=", "/order?order_number=", "/baskets/"] {
-            for number in 1..=3 {
-                let request = read(&format!("{path}{number}"));
-                if number == own {
-                    assert_eq!(request.send().await?.status(), 200, "{token:?}: {path}{number}");
-                } else {
-                    is_refused(request, 404, if path == "/baskets/" { "basket not found" } else { "order not found" })
-                        .await?;
-                }
-            }
+    let read = |path: &str| get(cluster, path).bearer_auth("alice");
+    for path in ["/orders/", "/orders?order_no=", "/order?order_number=", "/baskets/"] {
+        assert_eq!(read(&format!("{path}2")).send().await?.status(), 200, "{path}");
+        for other in [1, 3] {
+            let reason = if path == "/baskets/" { "basket not found" } else { "order not found" };
+            is_refused(read(&format!("{path}{other}")), 404, reason).await?;
         }
-        for path in ["/orders", "/orders?name=S1", "/orders?order=desc", "/baskets"] {
-            assert_eq!(column(&data(read(path)).await?, "account"), json!([token]), "{path}");
-        }
-        // The first order and the first hold are hidden, so no cursor may reveal them.
-        for path in ["/orders?name=S1&limit=1", "/baskets?limit=1"] {
-            let page: Value = read(path).send().await?.json().await?;
-            assert_eq!(
-                (column(&page["data"], "account"), &page["next_after"]),
-                (json!([token]), &Value::Null),
-                "{path}"
-            );
-        }
-        let mut stream = Followed::of(read("/orders/stream?after=0").timeout(WAIT_MAX)).await?;
-        assert_eq!(stream.until(&format!("hidden:{own}")).await?.len(), 1);
-        streams.push((stream, own + 3));
     }
+    for path in ["/orders", "/orders?name=S1", "/orders?order=desc", "/baskets"] {
+        assert_eq!(column(&data(read(path)).await?, "account"), json!(["alice"]), "{path}");
+    }
+    // The first order and the first hold are hidden, so no cursor may reveal them.
+    for path in ["/orders?name=S1&limit=1", "/baskets?limit=1"] {
+        let page: Value = read(path).send().await?.json().await?;
+        assert_eq!((column(&page["data"], "account"), &page["next_after"]), (json!(["alice"]), &Value::Null), "{path}");
+    }
+    let mut bound = Followed::of(read("/orders/stream?after=0").timeout(WAIT_MAX)).await?;
+    assert_eq!(bound.until("hidden:2").await?.len(), 1);
     let chosen = get(cluster, "/orders/stream?account=alice").bearer_auth("guest").timeout(WAIT_MAX);
-    streams.push((Followed::of(chosen).await?, 5));
+    let streams = [bound, Followed::of(chosen).await?];
     // The earlier orders came from the leader. These come from the frontend's buffer.
     for account in accounts {
         data(post(cluster, "/orders").bearer_auth("till").json(&trade(account))).await?;
     }
-    for (mut stream, next) in streams {
-        assert_eq!(stream.until(&format!("hidden:{next}")).await?.len(), 1);
+    for mut stream in streams {
+        assert_eq!(stream.until("hidden:5").await?.len(), 1);
     }
-    assert_eq!(data(get(cluster, "/token")).await?, json!({"scopes": ["read"]}));
+    is_refused(get(cluster, "/orders/3"), 401, "missing token").await?;
     Ok(())
 }
 

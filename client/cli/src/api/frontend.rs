@@ -89,13 +89,9 @@ impl Frontend {
         &self.access
     }
 
-    /// Whether this client may read the orders of all accounts. A reader without a token may not, and neither may a
-    /// token that is bound to one account.
+    /// Whether this client may read the orders of all accounts. A token that is bound to one account may not.
     pub async fn sees_all_orders(&self) -> Result<bool, Failure> {
-        let token = self.get_token().await?;
-        // The frontend reports an anonymous caller as an unnamed, read-only token.
-        let is_anonymous = token.name.is_none() && token.scopes == ["read"];
-        Ok(!is_anonymous && token.account.is_none())
+        Ok(self.get_token().await?.account.is_none())
     }
 
     /// Whether the token has the `manage` scope.

@@ -19,7 +19,7 @@ pub struct EventView {
     pub time: Timestamp,
     #[serde(rename = "type")]
     pub kind: EventType,
-    /// The name of the token that made the change. Bound tokens and anonymous readers see no other names.
+    /// The name of the token that made the change. A bound token sees no other names.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub token: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -82,11 +82,12 @@ async fn invalid_tokens_are_rejected() {
 }
 
 #[tokio::test]
-async fn anonymous_reads_need_no_token_but_reject_an_invalid_one() {
+async fn anonymous_reads_permit_nothing_but_lookups() {
     let dir = TempDir::new().unwrap();
     let auth = auth(&dir, true);
-    assert_eq!(checked(&auth, &[], Permission::Read), Ok(None));
-    assert_eq!(checked(&auth, &["Bearer x"], Permission::Read), Err(ErrorKind::Unauthenticated));
+    assert_eq!(auth.lookup_permission(&with(&[])), None);
+    assert_eq!(auth.lookup_permission(&with(&["Bearer x"])), Some(Permission::Read));
+    assert_eq!(checked(&auth, &[], Permission::Read), Err(ErrorKind::Unauthenticated));
     assert_eq!(checked(&auth, &[], Permission::Trade), Err(ErrorKind::Unauthenticated));
     assert_eq!(checked(&Auth::default(), &[], Permission::Admin), Ok(None), "without [auth], no request needs a token");
 }

@@ -15,7 +15,7 @@ const EXAMPLES: &str = "\
 Examples:
   bazaar tokens new till-1 --scope trade             may trade and read
   bazaar tokens new watcher --scope read --days 90   may read, for 90 days
-  bazaar tokens new app-17 --scope trade --account customer-17
+  bazaar tokens new app-17 --scope read --account customer-17
   bazaar tokens new shop --scope trade --scope manage
   bazaar tokens new ops --scope admin --scope trade";
 

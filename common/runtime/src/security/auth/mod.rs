@@ -8,7 +8,7 @@
 //! Two rules isolate clients from each other:
 //!
 //! - A token can be bound to an account. It then trades only as that account, and sees only the orders and baskets of
-//!   that account. A request without a token sees no account at all, so omitting the token gains nothing.
+//!   that account. A request without a token sees no order or basket at all, so omitting the token gains nothing.
 //! - Idempotency keys are scoped by token name. Two clients that happen to choose the same key do not get each other's
 //!   results.
 //!
@@ -77,7 +77,7 @@ impl Sender {
     pub fn permits(&self, wanted: Permission) -> bool {
         match self {
             Self::Unrestricted => wanted != Permission::Manage,
-            Self::Anonymous => wanted == Permission::Read,
+            Self::Anonymous => false,
             Self::Token(token) => token.permits(wanted),
         }
     }
@@ -102,10 +102,9 @@ impl Sender {
         !matches!(self, Self::Anonymous) && self.account().is_none()
     }
 
-    /// Whether the sender may see an order or a basket of this account. Anonymous senders see only those without one.
-    /// Otherwise the holder of a bound token could read other accounts by omitting the token.
+    /// Whether the sender may see an order or a basket of this account.
     pub fn sees(&self, account: Option<&AccountId>) -> bool {
-        self.sees_all() || self.account() == account
+        self.sees_all() || self.account().is_some_and(|own| account == Some(own))
     }
 
     /// Returns the filter for a list of orders, baskets or events. `named` is the requested account. Without one, the
@@ -114,11 +113,7 @@ impl Sender {
     /// # Errors
     /// As [`Self::choose_account`].
     pub fn account_filter(&self, named: Option<AccountId>) -> Result<AccountFilter, ApiError> {
-        Ok(match self.choose_account(named)? {
-            Some(account) => AccountFilter::Account(account),
-            None if self.sees_all() => AccountFilter::Any,
-            None => AccountFilter::NoAccount,
-        })
+        self.choose_account(named).map(AccountFilter::from)
     }
 
     /// Checks the `account` of a request like [`Self::choose_account`], and fills in the token's account if the request
@@ -132,16 +127,16 @@ impl Sender {
     /// The account the request specifies, or else the one its token is bound to.
     ///
     /// # Errors
-    /// `forbidden` if the token is bound to another account; `unauthenticated` if an anonymous request specifies one.
+    /// `forbidden` if the token is bound to another account; `unauthenticated` for an anonymous request.
     pub fn choose_account(&self, named: Option<AccountId>) -> Result<Option<AccountId>, ApiError> {
         match (named, self.account()) {
-            (None, own) => Ok(own.cloned()),
             (named, _) if self.sees(named.as_ref()) => Ok(named),
+            (None, Some(own)) => Ok(Some(own.clone())),
             (Some(named), Some(own)) => {
                 let message = format!("the token is bound to account '{own}'; use another token for account '{named}'");
                 Err(ApiError::new(ErrorKind::Forbidden, message))
             }
-            (Some(_), None) => Err(ApiError::new(ErrorKind::Unauthenticated, MISSING_TOKEN)),
+            (_, None) => Err(ApiError::new(ErrorKind::Unauthenticated, MISSING_TOKEN)),
         }
     }
 }
@@ -188,6 +183,13 @@ impl Auth {
         self.0.is_some()
     }
 
+    /// The permission that a lookup of stocks needs. With `anonymous_reads` it needs none, but a token that the request
+    /// has must still be valid.
+    pub fn lookup_permission(&self, headers: &HeaderMap) -> Option<Permission> {
+        let is_open = self.0.as_ref().is_some_and(|file| file.anonymous_reads);
+        (!is_open || headers.contains_key(header::AUTHORIZATION)).then_some(Permission::Read)
+    }
+
     /// Returns a function that lets a long-lived response, such as a stream, recheck the sender's read permission. The
     /// function returns `false` once the token expires, is removed, or is bound to another account.
     pub fn still_permits(&self, headers: &HeaderMap, sender: Sender) -> impl Fn() -> bool + Send + Sync + use<> {
@@ -217,7 +219,6 @@ impl Auth {
         let Some(file) = &self.0 else { return Ok(Sender::Unrestricted) };
         let mut values = headers.get_all(header::AUTHORIZATION).iter();
         let token = match (values.next(), values.next()) {
-            (None, _) if wanted == Permission::Read && file.anonymous_reads => return Ok(Sender::Anonymous),
             (Some(header), None) => bearer(header.as_bytes()),
             // Reject a missing or duplicate header: a proxy could have checked the other token.
             _ => None,
