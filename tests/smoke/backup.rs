@@ -18,8 +18,10 @@ async fn a_backup_taken_under_load_restores_orders_keys_and_digests() -> Result<
     let old = Cluster::start().await?;
     let before = old.trade(OLD_KEY, "S1", "buy", 3).await?;
     ensure!(before.0 == 200, "{before:?}");
-    let mut load =
-        old.start_bazaar("load", &["workload", "--requests", "10000000", "--clients", "8", "--prob", "1"])?;
+    let mut load = old.start_bazaar(
+        "load",
+        &["workload", "--all-stocks", "--requests", "10000000", "--clients", "8", "--prob", "1"],
+    )?;
     wait_until("replica 1 has more than 300 orders", || async {
         let (_, health) = old.get(&format!("{}/health", old.url_of(Name::Replica(1)))).await.ok()?;
         (health["data"]["orders"].as_u64()? > 300).then_some(())

@@ -8,6 +8,7 @@
 
 mod backup;
 mod crashes;
+mod defaults;
 mod deploy;
 mod disks;
 mod formats;

@@ -15,8 +15,20 @@ async fn trades_need_a_token_in_addition_to_a_certificate() -> Result<()> {
     ensure!(shown["stock"]["trade_volume"] == 2, "expected only the trade with the token, got {shown}");
     let records = cluster.directory().join("acknowledged");
     let path = records.to_str().context("the path is not UTF-8")?;
-    let workload =
-        ["workload", "--requests", "500", "--clients", "2", "--prob", "0.5", "--records", path, "--token", "till"];
+    let workload = [
+        "workload",
+        "--all-stocks",
+        "--requests",
+        "500",
+        "--clients",
+        "2",
+        "--prob",
+        "0.5",
+        "--records",
+        path,
+        "--token",
+        "till",
+    ];
     cluster.run_bazaar("workload", &workload).await?;
     // Keys are visible only with the token that sent them.
     cluster.run_bazaar("check", &["check", "--records", path, "--token", "till"]).await?;

@@ -50,6 +50,7 @@ const STOCKS: &str = r#"
 [[stock]]
 name = "GameStart"
 price = 15.99
+sellers = "anyone"
 quantity = 100
 [[stock]]
 name = "BoarCo"

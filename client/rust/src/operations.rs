@@ -126,8 +126,8 @@ impl Bazaar {
         })
     }
 
-    /// Returns all or part of an earlier buy. Call it on a client [`of_cluster`](Self::of_cluster), or it may return
-    /// the wrong order after a restore.
+    /// Returns all or part of an earlier buy. Call it on a client [`of_cluster`](Self::of_cluster), because a restored
+    /// cluster rejects a bare order number.
     pub async fn return_order(
         &self,
         key: &IdempotencyKey,

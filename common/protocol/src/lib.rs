@@ -65,6 +65,8 @@ pub mod monotonic_time;
 pub mod query;
 mod replica_id;
 #[cfg(feature = "internal")]
+pub mod samples;
+#[cfg(feature = "internal")]
 pub mod status;
 pub mod text;
 

@@ -88,7 +88,7 @@ pub fn command_parts(listing: &Listing) -> (String, String) {
     let (verb, values, flags) = match listing.change {
         ListingChange::List { price, quantity, max_quantity, sellers, max_per_account } => {
             let flags = format!(" --price {price} --quantity {quantity}")
-                + &flag("sellers", Some(sellers).filter(|sellers| *sellers != Sellers::Anyone))
+                + &flag("sellers", Some(sellers).filter(|sellers| *sellers != Sellers::default()))
                 + &flag("max-quantity", max_quantity)
                 + &flag("max-per-account", max_per_account);
             ("add", None, flags)

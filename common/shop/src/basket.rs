@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     inventory::Rejection,
+    operation::BasketAction,
     values::{AccountId, Cents, IdempotencyKey, Quantity, Reference, Side, StockName, Timestamp, Total},
 };
 
@@ -59,6 +60,11 @@ impl PricedLine {
 }
 
 impl Basket {
+    /// Whether `action` confirms a hold that has changed, without saying which version the customer has paid for.
+    pub fn needs_version_for(&self, action: &BasketAction) -> bool {
+        *action == BasketAction::Confirm { version: None } && self.state == BasketState::Held && self.version > 1
+    }
+
     /// What the customer pays: the amount of all buys minus that of all sells. It can be negative.
     pub fn total(&self) -> Total {
         let amount = |line: &PricedLine| {

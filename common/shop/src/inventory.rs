@@ -89,6 +89,19 @@ impl Stock {
         }
     }
 
+    /// Whether `change` is a count that does not say when it was taken, and could therefore put sold or reserved units
+    /// on sale again. Even a count below the units on hand can do that, if it was taken before the last sale.
+    pub fn needs_version_for(&self, change: &ListingChange) -> bool {
+        let ListingChange::Update(Update { quantity: Some(count), version: None, .. }) = change else { return false };
+        let (counted, current, has_moved) = match *count {
+            QuantityChange::Count { on_hand, since: None } => (on_hand, self.on_hand, self.trade_volume > 0),
+            // A hold lowers the available units just as a sale does.
+            QuantityChange::Available(units) => (units, self.quantity(), self.trade_volume > 0 || self.held > 0),
+            QuantityChange::Count { since: Some(_), .. } | QuantityChange::Lower(_) => return false,
+        };
+        self.is_listed() && has_moved && counted != 0 && counted != current
+    }
+
     /// Whether the stock is on the market (not removed). A removed stock keeps its record, so that its versions
     /// continue if it is relisted.
     pub fn is_listed(&self) -> bool {
@@ -148,7 +161,10 @@ pub enum Rejection {
     AccountLimit { available: u64 },
     #[error("insufficient position: the account owns {available}")]
     InsufficientPosition { available: u64 },
-    #[error("clients cannot sell this stock; return the order instead")]
+    #[error(
+        "clients cannot sell this stock; return the order instead, or allow sells with 'bazaar stocks set NAME \
+         --sellers owners' (or anyone)"
+    )]
     SellingDisabled,
     #[error("cannot remove the stock: {held} on hold; cancel the holds or wait for them to end")]
     StockHeld { held: u64 },
@@ -177,9 +193,15 @@ pub enum Rejection {
     StockClosed,
     #[error("with kept and added units at different prices, the hold would have more than {BASKET_LINES_MAX} lines")]
     TooManyLines,
-    #[error("the hold has a different version, so nothing was bought; void any payment for this one")]
+    #[error(
+        "the hold has a different version, so nothing was bought; void any payment for an earlier version, and \
+         confirm with the version that the customer pays for"
+    )]
     BasketChanged,
-    #[error("only the token that created this hold can confirm it with a version; an admin can confirm it without one")]
+    #[error(
+        "only the token that created this hold can confirm it with a version; an admin can confirm it without one, \
+         unless it has changed"
+    )]
     VersionOfOtherToken,
 }
 

@@ -268,7 +268,7 @@ impl BasketRequest {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BasketAction {
     /// Turns a hold into orders. With a `version`, this is a compare-and-set: the hold must be open and have that
-    /// version, so at most one key ever succeeds.
+    /// version, so at most one key ever succeeds. Without one, the hold must be unchanged.
     Confirm {
         version: Option<u64>,
     },
@@ -373,14 +373,15 @@ pub enum Actor {
     Bound(AccountId),
 }
 
-/// Who may sell a stock: `anyone`, only accounts that own it (`owners`), or `nobody`. `nobody` still allows returns.
+/// Who may sell a stock: `anyone`, only accounts that own it (`owners`), or `nobody`, the default for a new stock.
+/// `nobody` still allows returns.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "internal", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum Sellers {
-    #[default]
     Anyone,
     Owners,
+    #[default]
     Nobody,
 }
 
@@ -435,7 +436,7 @@ pub enum ListingChange {
 }
 
 impl ListingChange {
-    /// Lists a stock without limits or rules.
+    /// Lists a stock that anyone may buy and sell, without limits.
     pub fn list(price: Cents, quantity: u64) -> Self {
         Self::List { price, quantity, max_quantity: None, sellers: Sellers::Anyone, max_per_account: None }
     }

@@ -87,9 +87,9 @@ struct EmptyBody {}
 
 /// Confirm a hold
 ///
-/// Turns the lines into orders at the reserved prices. With a `version`, at most one key succeeds. Without one,
-/// confirming again with any key returns the same orders. If a count has left too few units, the hold stays open, and
-/// the error is `basket_rejected`.
+/// Turns the lines into orders at the reserved prices. With a `version`, at most one key succeeds. Without one, only an
+/// unchanged hold is confirmed, and confirming again with any key returns the same orders. If a count has left too few
+/// units, the hold stays open, and the error is `basket_rejected`.
 #[utoipa::path(
     post, path = "/baskets/{id}/confirm", operation_id = "confirm_basket", tag = "baskets",
     params(ClusterHeader, KeyHeader, ("id" = u64, Path, minimum = 1, description = "The id of the basket.")),
@@ -201,10 +201,13 @@ async fn act<F: Future<Output = Result<BasketAction, ApiFailure>>>(
         if let BasketAction::Change { lines: Some(lines), .. } = &action {
             check_prices(&head.sender, lines.iter().map(|line| line.price))?;
         }
-        if let BasketAction::Confirm { version: Some(_) } | BasketAction::Return { .. } = action {
+        // No cluster reuses a basket's id, so a request that names no cluster is accepted.
+        if let BasketAction::Confirm { version: Some(_) } | BasketAction::Return { .. } = action
+            && let Some(named) = named?
+        {
             let foreign =
                 "this state of the basket belongs to another cluster; this one was restored or replaced since";
-            versions::check_cluster(&app.gateway, &head.scoped_key(), named?, foreign).await?;
+            versions::check_cluster(&app.gateway, &head.scoped_key(), Some(&named), foreign).await?;
         }
         let mut request = BasketRequest { key: head.scoped_key(), id, action, actor: head.actor(), lines: None };
         for _ in 0..ATTEMPTS_MAX {

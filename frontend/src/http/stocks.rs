@@ -190,7 +190,7 @@ pub(super) async fn list(app: &App, query: StockPageQuery, consistency: Consiste
 #[utoipa::path(
     post, path = "/admin/stocks", operation_id = "change_stock", tag = "management",
     params(KeyHeader, ClusterHeader),
-    request_body(content = ListingRequest, example = json!({"action": "set", "name": "GameStart", "on_hand": 80})),
+    request_body(content = ListingRequest, example = json!({"action": "restock", "name": "GameStart", "quantity": 80})),
     responses((
         status = 200, description = "The change was applied.", body = Data<ListingReceipt>,
         headers(("Idempotency-Key"), ("Idempotency-Replayed")),

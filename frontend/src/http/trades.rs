@@ -152,7 +152,7 @@ async fn trade_batch(app: &App, request: Request) -> Result<Response, ApiFailure
 /// Return an order
 ///
 /// Sells units of a buy back at its price. All returns of an order together never exceed its quantity. It works also
-/// if the stock is closed or removed.
+/// if the stock is closed or removed. A restored cluster requires `X-Cluster-Id`.
 #[utoipa::path(
     post, path = "/orders/{number}/returns", operation_id = "return_order", tag = "orders",
     params(ClusterHeader, KeyHeader, ("number" = u64, Path, minimum = 1, description = "The number of the buy.")),
@@ -178,8 +178,13 @@ pub(super) async fn return_order(
         let ReturnBody { quantity, restock } = read_optional::<_, TRADE_BODY_BYTES_MAX>(request).await?;
         let request =
             Return { key: head.scoped_key(), number, quantity, restock: restock.unwrap_or(true), actor: head.actor() };
-        let foreign = "the order number belongs to another cluster; find the order in this one by its key";
-        versions::check_cluster(&app.gateway, &request.key, named, foreign).await?;
+        let foreign = if named.is_some() {
+            "the order number belongs to another cluster; find the order in this one by its key"
+        } else {
+            "the cluster was restored, so this number may now belong to another order; read the order, check that it \
+             is the right one, and send the X-Cluster-Id of that response with the return"
+        };
+        versions::check_cluster(&app.gateway, &request.key, named.as_ref(), foreign).await?;
         let decision = writes::decide(&app, Operation::Return(request)).await?;
         let order = match trade_result(&decision) {
             Ok(receipt) => read_order(&app, &head, receipt.transaction_number).await,

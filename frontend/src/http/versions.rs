@@ -68,18 +68,17 @@ async fn void_version(gateway: &Gateway, trade: &mut Trade) -> Result<(), ApiErr
     Ok(())
 }
 
-/// Fails with `message` if the request with this `key` refers to an order number or a basket version of another
-/// cluster. `named` is the cluster that the client specified; `None` means the current one.
+/// Fails with `message` if the request with this `key` may refer to an order number or a basket version of another
+/// cluster. `named` is the cluster that the client specified. Without one, its numbers are valid only in a cluster that
+/// was never restored.
 pub(super) async fn check_cluster(
     gateway: &Gateway,
     key: &IdempotencyKey,
-    named: Option<ClusterId>,
+    named: Option<&ClusterId>,
     message: &str,
 ) -> Result<(), ApiError> {
     // If the backup contains the key, the request proceeds: the leader only replays the first result.
-    if let Some(named) = named
-        && named != gateway.find_cluster().await?
-        && gateway.query(OutcomeByKey(key.clone())).await?.is_none()
+    if !is_own(named, Some(&gateway.find_cluster().await?)) && gateway.query(OutcomeByKey(key.clone())).await?.is_none()
     {
         return Err(ApiError::new(ErrorKind::WrongCluster, message));
     }

@@ -175,6 +175,10 @@ async fn an_order_number_of_another_cluster_is_returned_only_if_that_repeats_a_r
     let (refused, is_sent) = give_back("new", "bazaar-1").await;
     refused.assert_error(421, "wrong_cluster", "the order number belongs to another cluster");
     assert!(!is_sent);
+    let bare = |key| send(bazaar.post_to("/orders/1/returns").header("idempotency-key", key));
+    bare("new").await.assert_error(421, "wrong_cluster", "may now belong to another order");
+    assert!(bazaar.shared.world().operations.is_empty());
+    assert_eq!(bare("kept").await.header("idempotency-replayed"), "true");
     let (repeated, _) = give_back("kept", "bazaar-1").await;
     assert_eq!((repeated.status, repeated.header("idempotency-replayed")), (200, "true"), "{}", repeated.text);
     let (response, is_sent) = give_back("new", "restored-1").await;
@@ -188,4 +192,7 @@ async fn a_basket_of_another_cluster_is_not_returned() {
     let refused = send(bazaar.post_to("/baskets/1/returns").header("x-cluster-id", "bazaar-1")).await;
     refused.assert_error(421, "wrong_cluster", "this state of the basket belongs to another cluster");
     assert!(bazaar.shared.world().operations.is_empty());
+    // No other basket can have this id, so a request need not name its cluster.
+    send(bazaar.post_to("/baskets/1/returns")).await;
+    assert_eq!(bazaar.shared.world().operations.len(), 1);
 }

@@ -4,8 +4,8 @@ use std::{ops::Bound, sync::Arc};
 
 use bazaar_protocol::query::{FoundOrders, Page, PositionsOf, Query, QueryResult, ReadOrder, TypedQuery};
 use bazaar_shop::{
-    Order, Outcome, Side, Stock, StockName,
-    apply::{Store, rows},
+    Listing, Operation, Order, Outcome, Side, Stock, StockName,
+    apply::{Store, prefetch::outcome_keys, rows},
     basket::Basket,
     feed::Progress,
     filter::OpenHolds,
@@ -105,6 +105,29 @@ impl ReplicatedState {
             Query::Holds(query) => self.holds(query).map(|page| (query.encode_output(&page), page.log_index)),
             Query::Positions(query) => self.positions(query).map(|page| (query.encode_output(&page), page.log_index)),
         }
+    }
+
+    /// The indexes of the counts and confirmations that need a version and have none. The retry of an operation that
+    /// was decided without one is not among them, because it must get its stored outcome. Blocks.
+    pub fn lacking_versions(&self, operations: &[Operation]) -> Result<Vec<usize>, Fault> {
+        let _watch = self.waits.watch();
+        let db = self.flush_db()?;
+        let mut lacking = Vec::new();
+        for (index, (operation, stored)) in operations.iter().zip(db.outcomes(&outcome_keys(operations))?).enumerate() {
+            let needs_version = match operation {
+                _ if stored.is_some_and(|stored| stored.repeated_by(operation).is_replay()) => false,
+                Operation::Listing(Listing { name, change, .. }) => {
+                    self.inner().state.stocks.get(name).is_some_and(|stock| stock.needs_version_for(change))
+                }
+                Operation::OnBasket(request) => {
+                    let basket: Option<Basket> = db.row(&rows::numbered(rows::BASKET, request.id))?;
+                    basket.is_some_and(|basket| basket.needs_version_for(&request.action))
+                }
+                _ => false,
+            };
+            lacking.extend(needs_version.then_some(index));
+        }
+        Ok(lacking)
     }
 
     /// The applied log index, and the end of the feed at that index.

@@ -55,7 +55,7 @@ async fn a_count_includes_held_units_and_the_first_to_confirm_gets_what_exists()
         expect_error(post(cluster, "/baskets/1/confirm"), ErrorKind::BasketRejected, "insufficient quantity").await?;
     assert_eq!(late["lines"][0]["available"], 1);
     bazaar(cluster, "basket change 1 buy lamp 1").await?;
-    bazaar(cluster, "basket confirm 1").await?;
+    bazaar(cluster, "basket confirm 1 --version 2").await?;
     assert_eq!(lamps(cluster).await?, json!([0, 0, 0]));
 
     let events = data(get(cluster, "/events?name=lamp&after=2")).await?;

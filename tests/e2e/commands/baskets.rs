@@ -125,9 +125,10 @@ async fn orders_that_a_token_cannot_see_are_not_reported_as_lost() -> Result<()>
             // No leader has looked this key up.
             ("return 1 --token guest --key k", 4, "lacks the scope 'trade'"),
             ("orders --follow --after 0 --limit 1 --token eve", 0, "3 buy 1 S3"),
-            ("orders --follow --after 0 --limit 1", 0, "4 buy 1 S4"),
+            ("orders --follow --after 0 --limit 1", 5, "missing token"),
+            ("query S4", 0, "S4"),
             ("check --token eve", 5, "not permitted to read the orders of all accounts"),
-            ("check", 5, "not permitted to read the orders of all accounts"),
+            ("check", 5, "missing token"),
             ("check --token guest", 0, ""),
             ("check --token till", 0, ""),
         ],
@@ -161,7 +162,7 @@ async fn check_passes_while_holds_expire_and_fails_for_a_wrong_position_or_hold(
             ("basket new buy S1 3 buy S2 2 --account ann", 0, ""),
             ("basket new buy S2 4 --account ann --hold-seconds 6000", 0, ""),
             ("stocks lower S1 10", 0, ""),
-            ("stocks set S2 --quantity 500000", 0, ""),
+            ("stocks set S2 --quantity 500000 --if-version 3", 0, ""),
         ],
     )?;
     let shop = async |hold_seconds: Option<u32>| -> Result<()> {

@@ -145,7 +145,7 @@ async fn updates_change_only_the_given_values_and_a_dry_run_changes_nothing() ->
     shows("T 5.00 20 0 3 0 20 sellers=owners max_per_account=2")?;
     for _ in 0..2 {
         succeeds(&cluster, "stocks import new.csv --update")?;
-        shows("T 5.00 4 0 4 0 4 sellers=nobody max_per_account=2 Tee 1.00 1 0 1 0 1")?;
+        shows("T 5.00 4 0 4 0 4 sellers=nobody max_per_account=2 Tee 1.00 1 0 1 0 1 sellers=nobody")?;
     }
     succeeds(&cluster, "check").map(drop)
 }

@@ -33,7 +33,8 @@ const SMALL_SNAPSHOTS: &str = "raft.snapshot_every_entries = 40\nraft.log_kept_e
 async fn trade(cluster: &Cluster, requests: &str) -> Result<PathBuf> {
     let records = cluster.directory().join("acknowledged");
     let path = records.to_str().context("the path is not UTF-8")?;
-    let arguments = ["workload", "--requests", requests, "--clients", "4", "--prob", "1", "--records", path];
+    let arguments =
+        ["workload", "--all-stocks", "--requests", requests, "--clients", "4", "--prob", "1", "--records", path];
     let report = wait_success(cluster.start_bazaar("workload", &arguments)?).await?;
     ensure!(report.contains("mismatches: 0"), "{report}");
     Ok(records)

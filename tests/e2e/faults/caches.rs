@@ -142,7 +142,9 @@ async fn a_catalog_with_old_or_deleted_data_catches_up_exactly() -> Result<()> {
 async fn a_catalog_restores_100_000_deleted_stocks() -> Result<()> {
     const LISTED: u64 = 100_000;
     let mut cluster = Cluster::prepare("")?;
-    let stock = |number| format!("[[stock]]\nname = \"S{number}\"\nprice = 1.5\nquantity = {LISTED_QUANTITY}\n");
+    let stock = |number| {
+        format!("[[stock]]\nname = \"S{number}\"\nprice = 1.5\nquantity = {LISTED_QUANTITY}\nsellers = 'anyone'\n")
+    };
     fs::write(cluster.directory().join("stocks.toml"), (0..LISTED).map(stock).collect::<String>())?;
     for name in cluster.names() {
         cluster.launch(name, true)?;

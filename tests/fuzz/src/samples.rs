@@ -39,7 +39,7 @@ fn changes() -> [ListingChange; 7] {
             price: price(),
             quantity: 100,
             max_quantity: Some(200),
-            sellers: Default::default(),
+            sellers: Sellers::Anyone,
             max_per_account: None,
         },
         ListingChange::Reprice { price: price() },

@@ -24,6 +24,7 @@ impl Workload {
         let path = records.to_str().context("the path is not UTF-8")?;
         let arguments = [
             "workload",
+            "--all-stocks",
             "--requests",
             ENDLESS,
             "--deadline-s=3600",

@@ -191,6 +191,9 @@ impl Model {
             (BasketState::Held, BasketAction::Confirm { version: Some(version) }) if *version != basket.version => {
                 return Err(Rejection::BasketChanged);
             }
+            (BasketState::Held, BasketAction::Confirm { version: None }) if self.is_strict && basket.version != 1 => {
+                return Err(Rejection::BasketChanged);
+            }
             (BasketState::Held, BasketAction::Confirm { .. }) => failing = self.confirm(key, &basket),
             (BasketState::Held, BasketAction::Cancel) => self.enter(Some(key), *id, BasketState::Cancelled),
             (BasketState::Held, BasketAction::Change { lines, hold_seconds }) => {

@@ -1,7 +1,7 @@
 //! A simple model of the state machine, with which the oracle and the fuzzer compare the real one. It shares the
 //! types with it, but no rules. It stores no positions and no returned quantities, but adds up the orders and holds.
 //!
-//! It knows only the newest cluster version, and no limits on the numbers of stocks and holds.
+//! It knows no limits on the numbers of stocks and holds.
 
 mod baskets;
 mod stock;
@@ -44,6 +44,8 @@ pub struct Model {
     /// The log index and the time of the current entry.
     index: u64,
     time: Timestamp,
+    /// Whether an entry has had cluster version 2 or later.
+    is_strict: bool,
 }
 
 /// The units that a buy adds to a position; negative for a sell.
@@ -81,6 +83,7 @@ impl Model {
     pub fn apply(&mut self, index: u64, command: &Command) -> Expected {
         self.index = index;
         self.time = command.time;
+        self.is_strict |= command.version >= 2;
         let before = self.stocks.clone();
         if command.operations.is_empty() {
             self.sweep();
@@ -113,7 +116,7 @@ impl Model {
     }
 
     fn listing(&mut self, Listing { key, name, change, reference }: &Listing) -> Result<Decision, Rejection> {
-        let after = stock::changed(self.stocks.get(name), change)?;
+        let after = stock::changed(self.stocks.get(name), change, self.is_strict)?;
         let added = after.on_hand - self.stocks.insert(*name, after).map_or(0, |before| before.on_hand);
         let changes = vec![UnitChange { name: *name, on_hand: added as i64, held: 0 }];
         let event = self.next_event(EventType::StockChanged, Some(key), changes);

@@ -112,6 +112,21 @@ impl ModelStock {
         Ok((self, update.quantity.map(|change| self.counted(change)).transpose()?))
     }
 
+    /// Whether the update says when it was counted, or cannot offer a unit that a customer has taken.
+    fn is_safe(&self, update: Update) -> bool {
+        let for_sale = (self.on_hand - self.held).max(0);
+        update.version.is_some()
+            || match update.quantity {
+                Some(QuantityChange::Count { on_hand, since: None }) => {
+                    self.volume == 0 || [0, self.on_hand].contains(&on_hand.into())
+                }
+                Some(QuantityChange::Available(units)) => {
+                    self.volume + self.held == 0 || [0, for_sale].contains(&units.into())
+                }
+                _ => true,
+            }
+    }
+
     fn counted(&self, change: QuantityChange) -> Result<Number, Rejection> {
         match change {
             QuantityChange::Available(0) if self.held > self.on_hand => Ok(self.on_hand),
@@ -133,7 +148,11 @@ impl ModelStock {
 }
 
 /// `before` is `None` if the stock has never been listed.
-pub(crate) fn changed(before: Option<&ModelStock>, change: &ListingChange) -> Result<ModelStock, Rejection> {
+pub(crate) fn changed(
+    before: Option<&ModelStock>,
+    change: &ListingChange,
+    is_strict: bool,
+) -> Result<ModelStock, Rejection> {
     let version = before.map_or(1, |old| old.version + 1);
     let (stock, counted) = match (before.copied().filter(|stock| !stock.is_removed), change.clone()) {
         (None, ListingChange::List { price, quantity, max_quantity, sellers, max_per_account }) => {
@@ -158,6 +177,9 @@ pub(crate) fn changed(before: Option<&ModelStock>, change: &ListingChange) -> Re
         (Some(_), ListingChange::List { .. }) => return Err(Rejection::AlreadyListed),
         (Some(stock), ListingChange::Restock { quantity }) => (stock, Some(stock.on_hand + Number::from(quantity))),
         (Some(stock), ListingChange::Reprice { price }) => (ModelStock { price, ..stock }, None),
+        (Some(stock), ListingChange::Update(update)) if is_strict && !stock.is_safe(update) => {
+            return Err(Rejection::StockChanged { version: stock.version });
+        }
         (Some(stock), ListingChange::Update(update)) => stock.updated(update)?,
         (Some(stock), ListingChange::Remove) if stock.held > 0 => {
             return Err(Rejection::StockHeld { held: to_u64(stock.held) });

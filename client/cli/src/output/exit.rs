@@ -136,6 +136,12 @@ impl CliError {
             ..Self::new(Exit::from(failure), message)
         }
     }
+
+    /// Turns this error into a refusal with a more helpful message, for a command that knows it has changed nothing.
+    #[must_use]
+    pub fn refused(self, message: String) -> Self {
+        Self { exit: Exit::Refused, key: None, message, ..self }
+    }
 }
 
 #[cfg(test)]

@@ -135,6 +135,12 @@ impl Command {
         Self { arguments: arguments.into(), ..self }
     }
 
+    /// Adds a flag in front of the arguments.
+    pub(crate) fn flag(self, flag: String) -> Self {
+        let arguments = format!("{flag} {}", self.arguments).trim_end().to_owned();
+        Self { arguments, ..self }
+    }
+
     /// Makes a `bazaar cluster` command act on this data directory, overriding the user's selection.
     pub(crate) fn data(self, directory: &Path) -> Self {
         Self { data: Some(path_word(directory)), ..self }

@@ -2,7 +2,7 @@
 //! leader's decision into a result. The change goes through the order log like a trade.
 
 use bazaar_shop::{
-    Cents, IdempotencyKey, Listing, ListingChange, Reference, Sellers, StockName,
+    Cents, IdempotencyKey, Listing, ListingChange, Reference, Rejection, Sellers, StockName,
     limits::STOCK_QUANTITY_MAX,
     operation::{QuantityChange, Since, Update},
     order::{Decision, Outcome},
@@ -101,7 +101,7 @@ pub enum ListingRequest {
         #[schema(value_type = Option<RequestedPrice>)]
         price: Option<Cents>,
         /// The unsold units in stock: includes held units, but not sold units awaiting shipment.
-        /// It can be less than the held quantity.
+        /// It can be less than the held quantity. A count that could overwrite a sale needs `since` or `version`.
         #[schema(maximum = 1_000_000_000_000_000_u64)]
         on_hand: Option<u64>,
         /// With `on_hand`: the stock as it was when it was counted.
@@ -110,7 +110,8 @@ pub enum ListingRequest {
         since: Option<Since>,
         /// False closes the stock.
         open: Option<bool>,
-        /// An alternative to `on_hand`: the available quantity, excluding held units.
+        /// An alternative to `on_hand`: the available quantity, excluding held units. If it could overwrite a sale or a
+        /// hold, it needs `version`.
         #[schema(maximum = 1_000_000_000_000_000_u64)]
         quantity: Option<u64>,
         #[schema(nullable = false)]
@@ -249,7 +250,7 @@ pub struct Decided {
 /// After a restore, the same version can mean another state (ADR 0016). So a version from another cluster is replaced
 /// by [`NO_VERSION`], which makes the leader reject the change.
 pub async fn execute(leader: &impl Leader, listing: Listing, named: Option<&ClusterId>) -> Result<Decided, ApiError> {
-    let submit = async |listing: Listing| Ok(listing_response(listing.name, leader.submit(listing).await?));
+    let submit = async |listing: Listing| Ok(listing_response(&listing, leader.submit(listing.clone()).await?));
     // Only an update that specifies a version (in `version` or in `since`) needs the cluster check.
     let ListingChange::Update(
         update @ (Update { version: Some(_), .. }
@@ -280,10 +281,24 @@ pub async fn execute(leader: &impl Leader, listing: Listing, named: Option<&Clus
     }
 }
 
-/// Converts the leader's decision on a change to the stock `name` to the result for the client.
-fn listing_response(name: StockName, decision: Decision) -> Decided {
+/// Whether a change is a count that says neither at which version nor since when it holds.
+pub fn is_undated_count(change: &ListingChange) -> bool {
+    use QuantityChange::{Available, Count};
+    matches!(
+        change,
+        ListingChange::Update(Update { quantity: Some(Available(_) | Count { since: None, .. }), version: None, .. })
+    )
+}
+
+/// Converts the leader's decision on a change to the result for the client.
+fn listing_response(&Listing { name, ref change, .. }: &Listing, decision: Decision) -> Decided {
     let result = match decision.outcome() {
         Some(Outcome::Listed { stock_version, shortfall }) => Ok(ListingReceipt { name, stock_version, shortfall }),
+        Some(Outcome::Rejected(rejection @ Rejection::StockChanged { .. })) if is_undated_count(change) => {
+            let message = "this count could put sold or held units on sale again; send it with a new key, and with the \
+                           version, or with since (version and on_hand), that you read before you counted";
+            Err(ApiError { message: message.into(), ..rejection.into() })
+        }
         Some(Outcome::Rejected(rejection)) => Err(rejection.into()),
         // The key belongs to another operation.
         _ => Err(ApiError::key_reused()),

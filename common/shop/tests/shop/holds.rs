@@ -76,7 +76,7 @@ fn a_rejected_change_counts_the_kept_units_as_available() {
 fn a_change_cannot_split_a_hold_into_too_many_lines() {
     let mut shop = Shop::new();
     let id = shop.hold(1);
-    let plenty = Some(QuantityChange::Available(10_000));
+    let plenty = Some(QuantityChange::Count { on_hand: 10_000, since: None });
     shop.update(Update { quantity: plenty, max_quantity: Some(None), ..Update::default() }).unwrap();
     reprice(&mut shop, 9);
     // The first line becomes two, because its kept unit and its added unit have different prices.
@@ -90,8 +90,10 @@ fn a_request_must_make_room_for_a_basket_that_is_larger_than_usual() {
     let mut shop = Shop::new();
     let id = shop.hold(1);
     change_lines(&mut shop, id, &[line(1); 65]).unwrap();
+    let paid = shop.key();
     let mut confirm = |lines| {
-        let request = BasketRequest { key: key("pay"), id, action: CONFIRM, actor: Actor::Admin, lines };
+        let action = BasketAction::Confirm { version: Some(2) };
+        let request = BasketRequest { key: paid.clone(), id, action, actor: Actor::Admin, lines };
         shop.apply(vec![Operation::OnBasket(request)]).remove(0)
     };
     assert_eq!(confirm(None), Decision::RetryWithLineCount { lines: 65 });
@@ -223,7 +225,11 @@ fn a_change_succeeds_only_if_its_result_could_be_confirmed() {
         let key = shop.key();
         let outcome = shop.settle(id, BasketAction::Change { lines: lines.clone(), hold_seconds }).unwrap();
         if expected.is_empty() {
-            assert_eq!([Ok(outcome), shop.settle(id, CONFIRM)], [Ok(Outcome::Basket { id }); 2], "{lines:?}");
+            assert_eq!(
+                [Ok(outcome), shop.settle(id, BasketAction::Confirm { version: Some(2) })],
+                [Ok(Outcome::Basket { id }); 2],
+                "{lines:?}"
+            );
         } else {
             assert_eq!(outcome, Outcome::BasketRejected, "{lines:?}");
             assert_eq!((shop.rejected_lines(&key), shop.read(id)), (expected, before), "{lines:?}");
@@ -347,8 +353,7 @@ fn without_space_only_a_request_that_ends_a_hold_gets_an_entry() {
     let [large, small, confirmed, cancelled] = [30, 5, 1, 1].map(|units| shop.hold(units));
     shop.settle(confirmed, CONFIRM).unwrap();
     shop.settle(cancelled, BasketAction::Cancel).unwrap();
-    let count = QuantityChange::Count { on_hand: 5, since: None };
-    shop.update(Update { quantity: Some(count), ..Update::default() }).unwrap();
+    shop.update(Update { quantity: Some(QuantityChange::Lower(94)), ..Update::default() }).unwrap();
     let paid = |version| BasketAction::Confirm { version: Some(version) };
     let repeated = |id| Some(Decision::Basket(Box::new(shop.read(id))));
     for (id, action, expected) in [

@@ -1,5 +1,6 @@
 mod balances;
 mod baskets;
+mod defaults;
 mod events;
 mod hashes;
 mod holds;

@@ -117,7 +117,7 @@ proptest! {
             let is_listed = stock.as_ref().is_some_and(|stock: &Stock| stock.is_listed());
             let price = Cents::new(amount).unwrap();
             let change = match step {
-                0 => ListingChange::List { price, quantity: amount, max_quantity: Some(60), sellers: Default::default(), max_per_account: None },
+                0 => ListingChange::List { price, quantity: amount, max_quantity: Some(60), sellers: bazaar_shop::Sellers::Anyone, max_per_account: None },
                 1 => ListingChange::Reprice { price },
                 2 => ListingChange::Restock { quantity: amount },
                 3 => ListingChange::Remove,

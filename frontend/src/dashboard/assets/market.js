@@ -309,6 +309,12 @@ function askForStockChange({ name, price, on_hand: onHand, open, version }) {
   });
 }
 
+// Buys the lines that the page shows, and no others. A request without a version does that for an unchanged hold, and
+// an administrator may also send it for the hold of another token.
+function confirmHold({ id, version }) {
+  submit(`confirming basket ${id}`, `/baskets/${id}/confirm`, version > 1 ? { version } : {});
+}
+
 function askForHoldChange({ id, lines }) {
   const field = ({ name, quantity }) =>
     html`<label>${name}<input type="number" required min="0" value="${quantity}"></label>`;
@@ -349,7 +355,7 @@ function handleClick(event) {
   if (action === "remove") basket.delete(key);
   if (action === "order") submitBasket("ordering the basket");
   if (action === "hold") submitBasket("holding the basket", Number(byId("hold-seconds").value));
-  if (action === "confirm") submit(`confirming basket ${key}`, `/baskets/${key}/confirm`, {});
+  if (action === "confirm") confirmHold(holds.items.find(({ id }) => String(id) === key));
   if (action === "cancel") submit(`cancelling basket ${key}`, `/baskets/${key}/cancel`, {});
   if (action === "return") askForReturn(orders.items.find(({ number }) => String(number) === key));
   if (action === "next" && !list.isTurning) list.turnTo([...list.cursors, list.next]);
@@ -411,9 +417,7 @@ function showDecision(sent, data, error, path) {
 
 // Called when the token's name, scopes or account have changed.
 export function resetMarket() {
-  const isAnonymous = !sender.name && !may("trade");
   Object.assign(byId("account"), { value: sender.account ?? "", readOnly: Boolean(sender.account) });
-  byId("account").parentElement.hidden = byId("positions").hidden = isAnonymous;
   for (const list of Object.values(lists)) Object.assign(list, { items: undefined }).turnTo([]);
   render();
   tick();

@@ -19,20 +19,22 @@ const OPEN_TRADES_MAX = 3;
 
 let trader;
 
-// Alternately buys and sells one unit, so that the stock keeps its quantity.
+// Alternately buys and sells one unit of a sample stock, so that it keeps its quantity. The user's own goods are never
+// traded.
 export async function toggleTrading() {
   const [control, result] = [byId("slow-trades"), byId("slow-trades-result")];
   clearInterval(trader);
   result.textContent = "";
   if (!control.checked) return;
   const { data, error } = await call("/stocks?limit=1000");
-  const stock = data?.find(
+  const samples = data?.filter(({ name }) => control.dataset.stocks.split(" ").includes(name));
+  const stock = samples?.find(
     ({ open, sellers, quantity, max_per_account }) => open && sellers === "anyone" && quantity > 0 && !max_per_account,
   );
   clearInterval(trader);
   if (!stock) {
     control.checked = false;
-    result.textContent = error ? "cannot read the stocks" : "no stock can be both bought and sold";
+    result.textContent = error ? "cannot read the stocks" : "no sample stock, such as GameStart, can be traded";
   }
   if (!control.checked) return;
   let sent = 0;

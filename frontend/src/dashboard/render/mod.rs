@@ -16,6 +16,7 @@ mod picture;
 mod ring;
 mod text;
 
+use bazaar_protocol::samples::SAMPLE_STOCKS;
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
 pub(super) use self::log::entry_page;
@@ -155,7 +156,7 @@ fn controls() -> Markup {
         div.tools.local {
             div #controls role="group" aria-label="Selected process" { }
             span.note #slow-trades-result { }
-            label { input #slow-trades type="checkbox" role="switch" autocomplete="off"; "Trade slowly" }
+            label { input #slow-trades type="checkbox" role="switch" autocomplete="off" data-stocks=(SAMPLE_STOCKS.join(" ")); "Trade slowly" }
         }
     }
 }

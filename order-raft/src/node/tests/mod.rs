@@ -10,6 +10,7 @@ mod limits;
 mod membership;
 mod quorum;
 mod release;
+mod unfinalized;
 
 use std::{fmt::Debug, net::SocketAddr, path::PathBuf, pin::Pin};
 
@@ -188,6 +189,10 @@ pub(crate) struct Cluster {
 impl Cluster {
     /// Returns once the leader has listed a million units of stock A and released that entry.
     pub(crate) async fn start(followers: u64) -> Self {
+        Self::start_with_version(followers, bazaar_shop::version::NEWEST).await
+    }
+
+    async fn start_with_version(followers: u64, version: ClusterVersion) -> Self {
         // Under `cargo test`, all tests share one process's open file limit, often only 1,024.
         bazaar_runtime::process::open_files::raise_limit(0).unwrap();
         let [service, peers, admin] = [listen().await, listen().await, listen().await];
@@ -231,7 +236,10 @@ impl Cluster {
         let _stop = work.drop_guard();
         let cluster = Self { replica, node, state, config, followers, idle_watchers, _stop, _tasks: tasks, empty };
         let change = ListingChange::list(Cents::new(100).unwrap(), 1_000_000);
-        cluster.release(cluster.write(vec![Listing { change, ..listing("A", 0) }.into()]).await.log_index);
+        let list = Command::new(vec![Listing { change, ..listing("A", 0) }]);
+        cluster.release(
+            cluster.write_command(&Command { version, time: cluster.node.clock.now(), ..list }).await.log_index,
+        );
         cluster
     }
 

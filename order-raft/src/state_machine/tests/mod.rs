@@ -63,7 +63,7 @@ pub(crate) fn listing(stock: &str, quantity: u64) -> Listing {
         price: Cents::new(1_599).unwrap(),
         quantity,
         max_quantity: Some(200),
-        sellers: Default::default(),
+        sellers: bazaar_shop::Sellers::Anyone,
         max_per_account: None,
     };
     Listing { key: key(&format!("list-{stock}")), name: name(stock), change, reference: None }

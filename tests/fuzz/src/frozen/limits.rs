@@ -137,7 +137,8 @@ fn quantities() -> Vec<Log> {
         logs.push(log(1, [count("count", units)]));
         logs.push(log(units - 2, [trade("sell", Side::Sell, 2).into()]));
         logs.push(log(units - 2, [change("restock", ListingChange::Restock { quantity: 2 })]));
-        logs.push(log(2, [trade("buy", Side::Buy, 2).into(), count("count", units - 2), Operation::Return(back)]));
+        let refill = change("refill", ListingChange::Restock { quantity: units - 2 });
+        logs.push(log(2, [trade("buy", Side::Buy, 2).into(), refill, Operation::Return(back)]));
     }
     logs
 }

@@ -157,7 +157,7 @@ fn listing(u: &mut Unstructured<'_>) -> Result<Listing> {
                 price: price(u)?,
                 quantity: number(u, &bounds)?,
                 max_quantity,
-                sellers: Default::default(),
+                sellers: bazaar_shop::Sellers::Anyone,
                 max_per_account: None,
             }
         }

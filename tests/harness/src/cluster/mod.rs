@@ -221,7 +221,10 @@ impl Cluster {
     pub fn write_stocks(&self, stocks: impl IntoIterator<Item = (impl fmt::Display, f64, u64)>) -> Result<()> {
         let mut text = String::new();
         for (name, price, quantity) in stocks {
-            writeln!(text, "[[stock]]\nname = \"{name}\"\nprice = {price:.2}\nquantity = {quantity}")?;
+            writeln!(
+                text,
+                "[[stock]]\nname = \"{name}\"\nprice = {price:.2}\nquantity = {quantity}\nsellers = 'anyone'"
+            )?;
         }
         Ok(fs::write(self.directory().join("stocks.toml"), text)?)
     }

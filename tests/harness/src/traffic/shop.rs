@@ -38,7 +38,7 @@ pub(super) struct Basket {
 
 /// Lists the stocks, and creates a hold that must outlast all faults, even a clock that jumps past its deadline.
 pub(super) async fn open(endpoint: &Endpoint, catalog_url: &str) -> Result<Basket> {
-    let mug = json!({ "action": "list", "name": MUG, "price": 2.5, "quantity": 13 });
+    let mug = json!({ "action": "list", "name": MUG, "price": 2.5, "quantity": 13, "sellers": "anyone" });
     let ticket = json!({ "action": "list", "name": TICKET, "price": 2.5, "quantity": 5, "sellers": "owners", "max_per_account": 2 });
     for (key, body) in [(MUG, mug), (TICKET, ticket)] {
         send(endpoint, &format!("{catalog_url}/admin/stocks"), Some((key, &body))).await?;

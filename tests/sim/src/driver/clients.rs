@@ -263,8 +263,8 @@ impl<'a> Clients<'a> {
             0 => json!({ "action": "restock", "name": name, "quantity": 1 }),
             1 => json!({ "action": "set", "name": name, "open": !dice.one_in(3) }),
             2 => json!({ "action": "reprice", "name": name, "price": dice.pick(&[1.99, 2.5, 3.05]) }),
-            3 if let Some(since) = self.readings.borrow().get(name) => {
-                json!({ "action": "set", "name": name, "on_hand": dice.random(0..=listed), "since": since })
+            3 | 4 if let Some(since) = self.readings.borrow().get(name) => {
+                json!({ "action": "set", "name": name, "on_hand": dice.random(0..=listed), "since": since, "open": true })
             }
             _ => json!({ "action": "set", "name": name, "on_hand": dice.random(0..=listed), "open": true }),
         }

@@ -341,7 +341,7 @@ auth.tokens = 'tokens.toml'
     }
     fs::write(FULL_CONFIG, config)?;
     let stocks = STOCKS.map(|(name, units)| format!("[[stock]]\nname = '{name}'\nprice = 2.50\nquantity = {units}\n"));
-    fs::write("stocks.toml", stocks.concat() + "sellers = 'owners'\nmax_per_account = 2\n")?;
+    fs::write("stocks.toml", stocks.join("sellers = 'anyone'\n") + "sellers = 'owners'\nmax_per_account = 2\n")?;
     let token = format!("[[token]]\nname = 'shop'\nhash = '{}'\nscopes = ['trade', 'manage', 'admin']\n", hash(TOKEN));
     Ok(fs::write("tokens.toml", token)?)
 }

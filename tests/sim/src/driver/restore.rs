@@ -32,7 +32,7 @@ pub(super) async fn survives_interruptions(cluster: &Cluster<'_>, dice: &Dice) -
     fs::write(RESTORING_FILE, "")?;
     // The run may have left the stock closed or empty.
     insist(cluster, &format!("stocks open {}", STOCKS[0].0)).await?;
-    insist(cluster, &format!("stocks set {} --on-hand 100000", STOCKS[0].0)).await?;
+    insist(cluster, &format!("stocks restock {} 100000", STOCKS[0].0)).await?;
     insist(cluster, &format!("backup {FILE}")).await?;
     let (code, output) = bazaar(context, &format!("restore {FILE}")).await?;
     ensure!(code == 5 && output.contains(FIRST_CLUSTER), "a restore without consent was not refused: {output}");

@@ -25,7 +25,7 @@
 //! An experiment may run on a cluster that has real customers, so it must clean up after itself.
 //!
 //! - Orders are permanent. So an experiment trades temporary stocks, or stocks that the user has selected with a flag.
-//!   Before it trades any others, it asks on a terminal, and warns elsewhere.
+//!   Before it trades any others, it asks on a terminal. Elsewhere, it keeps to the sample stocks that we ship.
 //! - An experiment removes the stocks it added, even after an error or Ctrl-C.
 //! - An experiment restores the replicas it took out of service, even after an error or Ctrl-C.
 //!

@@ -1,12 +1,13 @@
 //! Chooses the stocks that an experiment uses.
 //!
 //! Orders are permanent, and a trade takes units that a customer may want. So an experiment adds temporary stocks and
-//! removes them afterwards, or it asks before it trades the user's stocks.
+//! removes them afterwards, or it asks before it trades the user's stocks. If it cannot ask, it trades only the sample
+//! stocks that we ship.
 
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use bazaar_protocol::{Address, Attempt, ErrorKind, api::StockView};
+use bazaar_protocol::{Address, Attempt, ErrorKind, api::StockView, samples::SAMPLE_STOCKS};
 use bazaar_shop::{Cents, Listing, ListingChange, Sellers, StockName};
 use clap::Args;
 use futures::{FutureExt, future::join_all};
@@ -118,9 +119,9 @@ impl StockArgs {
             own.remove().await;
             return result;
         }
-        let existing = usable_stocks(listed, policy)?;
+        let mut existing = usable_stocks(listed, policy)?;
         if !self.all_stocks && policy != Policy::ReadOnly {
-            ask(context, existing.len()).await?;
+            existing = with_consent(context, existing).await?;
         }
         experiment(existing).await
     }
@@ -205,20 +206,26 @@ fn is_outage(error: &anyhow::Error) -> bool {
     error.downcast_ref().is_some_and(|failure| !is_denied(failure))
 }
 
-/// Asks the user whether the experiment may trade `count` existing stocks, and fails if the user declines. Without a
-/// terminal, only prints a warning.
-async fn ask(context: &Context, count: usize) -> Result<()> {
-    let stocks = counted(count as u64, "stock");
-    let what = format!("buys and sells the {stocks} at {}, and orders are permanent", context.frontend.url());
-    let choices = "choose with --own-stocks, --stock or --all-stocks";
+/// Returns those of the existing `stocks` that the experiment may trade without a flag: all if the user agrees on a
+/// terminal, and elsewhere only the sample stocks. Fails if that leaves none.
+async fn with_consent(context: &Context, mut stocks: Vec<StockName>) -> Result<Vec<StockName>> {
+    let url = context.frontend.url();
+    let existing = counted(stocks.len() as u64, "stock");
+    let choices = "add --own-stocks for temporary stocks, or --stock NAME or --all-stocks to trade yours";
     if terminal::is_interactive() {
-        let agrees = terminal::confirm(&format!("This command {what}. Continue?")).await?;
-        ensure!(agrees, CliError::new(Exit::Usage, format!("nothing was traded; {choices}")));
-    } else {
-        // A script cannot answer a prompt, and must be able to run this command without further flags. So only warn.
-        print_note(&format!("warning: this command {what}; {choices}"));
+        let question =
+            format!("This command buys and sells the {existing} at {url}, and orders are permanent. Continue?");
+        ensure!(
+            terminal::confirm(&question).await?,
+            CliError::new(Exit::Usage, format!("nothing was traded; {choices}"))
+        );
+        return Ok(stocks);
     }
-    Ok(())
+    stocks.retain(|name| SAMPLE_STOCKS.contains(&name.as_str()));
+    let refusal = format!("nothing was traded, because {url} has none of the sample stocks; {choices}");
+    ensure!(!stocks.is_empty(), CliError::new(Exit::Usage, refusal));
+    print_note(&format!("trading only the {}; {choices}", counted(stocks.len() as u64, "sample stock")));
+    Ok(stocks)
 }
 
 /// An experiment's temporary stocks. The experiment must call [`Self::remove`] when it ends.

@@ -34,7 +34,8 @@ Examples:
 Each client looks up a random stock, then buys or sells it with the given probability. At the end, the clients read \
 back all acknowledged orders. 'mismatches: 0' means that every order exists and is unchanged.
 
-By default the workload trades the existing stocks. It asks for confirmation only on a terminal.
+On a terminal, the workload asks before it trades the existing stocks. Elsewhere, it trades only the sample stocks \
+that a new cluster has, unless a flag chooses others.
 
 Ctrl-C, SIGHUP or SIGTERM ends the workload early, but its orders are still verified. If no problem was found, the \
 exit code is then 130, or 0 after SIGTERM. The keys of all trades with an unknown outcome are printed.";

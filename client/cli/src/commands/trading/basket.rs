@@ -6,6 +6,7 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, anyhow};
+use bazaar_protocol::ErrorKind;
 use bazaar_protocol::api::baskets::{
     BasketBody, BasketChangeBody, BasketReturn, BasketReturnBody, BasketView, ConfirmBody, LineBody, PricedLineView,
 };
@@ -20,7 +21,7 @@ use clap::{ArgGroup, Args, Subcommand};
 use futures::future::join_all;
 use serde::Serialize;
 use serde_json::{Value, json};
-use stock_bazaar::{Pages, Reply, new_key, types::BasketFilter};
+use stock_bazaar::{Pages, new_key, types::BasketFilter};
 
 use super::{
     change::{Change, Changed},
@@ -32,7 +33,7 @@ use crate::{
     output::{
         Report, counted,
         exit::{CliError, Exit, Failure},
-        or_dash, table,
+        hint, or_dash, table,
         terminal::{Format, print_note},
     },
 };
@@ -76,7 +77,8 @@ enum BasketCommand {
         /// ID of the basket.
         id: u64,
     },
-    /// Buy what a hold has reserved. Without --version, confirming again shows the same orders.
+    /// Buy what a hold has reserved. Without --version, the hold must be unchanged, and confirming again shows the same
+    /// orders.
     #[command(
         after_help = "Examples:\n  bazaar basket confirm 5\n  bazaar basket confirm 5 --version 2 --key payment-17"
     )]
@@ -197,13 +199,11 @@ struct HoldsArgs {
 pub async fn run(context: &Context, args: BasketArgs) -> Result<()> {
     match args.action {
         BasketCommand::New(args) => create(context, args).await,
-        BasketCommand::Confirm { args: SettleArgs { id, key }, version } => {
-            let change = Change::new(key);
-            settle(context, &change, context.frontend.confirm_basket(&change.key, id, &ConfirmBody { version })).await
-        }
+        BasketCommand::Confirm { args, version } => confirm(context, args, version).await,
         BasketCommand::Cancel(SettleArgs { id, key }) => {
             let change = Change::new(key);
-            settle(context, &change, context.frontend.cancel_basket(&change.key, id)).await
+            let request = context.frontend.cancel_basket(&change.key, id);
+            change.print(context, &change.send_to_frontend(context, request).await?)
         }
         BasketCommand::Change(args) => change_hold(context, args).await,
         BasketCommand::Return(args) => return_lines(context, args).await,
@@ -226,6 +226,26 @@ async fn create(context: &Context, args: NewArgs) -> Result<()> {
     Operation::Basket(body.clone().with_key(change.key.clone())).validate().map_err(usage)?;
     let sent = change.send_to_frontend(context, context.frontend.create_basket(&change.key, &body)).await;
     change.print(context, &sent.map_err(|error| name_lines(context, error, &numbers, &body.lines))?)
+}
+
+/// Runs `bazaar basket confirm`. If a changed hold needs a version, the error says what the hold costs now, and how to
+/// confirm that.
+async fn confirm(context: &Context, SettleArgs { id, key }: SettleArgs, version: Option<u64>) -> Result<()> {
+    let change = Change::new(key);
+    let body = ConfirmBody { version };
+    let sent = change.send_to_frontend(context, context.frontend.confirm_basket(&change.key, id, &body)).await;
+    match sent {
+        Err(error) if error.kind == Some(ErrorKind::BasketChanged) && version.is_none() => {
+            let Ok(hold) = context.wait_for(context.frontend.get_basket(id)).await else { return Err(error.into()) };
+            let command = hint::command(format!("basket confirm {id} --version {}", hold.version));
+            let total = &hold.total;
+            let message = format!(
+                "nothing was bought: hold {id} has changed, and its total is now {total}; if that is paid, run: {command}"
+            );
+            Err(error.refused(message).into())
+        }
+        sent => change.print(context, &sent.map_err(|error| name_lines(context, error, &[], &[]))?),
+    }
 }
 
 /// Runs `bazaar basket change`: changes a hold's lines, expiry or both.
@@ -322,17 +342,6 @@ fn parse_line(line: &str) -> Result<LineBody> {
         price: priced.next().map(str::parse).transpose()?,
         limit_price: limited.next().map(str::parse).transpose()?,
     })
-}
-
-/// Waits for a request that ends a hold, and prints the basket.
-async fn settle(
-    context: &Context,
-    change: &Change,
-    request: impl Future<Output = Result<Reply<BasketView>, stock_bazaar::Error>>,
-) -> Result<()> {
-    let sent = change.send_to_frontend(context, request).await;
-    // Both lists are empty because this request has no lines.
-    change.print(context, &sent.map_err(|error| name_lines(context, error, &[], &[]))?)
 }
 
 impl Report for BasketReturn {

@@ -2,8 +2,9 @@
 
 use anyhow::Result;
 use bazaar_protocol::{
-    ClusterId, ClusterNumber,
+    ClusterId, ClusterNumber, ErrorKind,
     api::{OrderView, TradeBody, baskets::ReturnBody},
+    text::shell_word,
 };
 use bazaar_shop::{AccountId, Cents, IdempotencyKey, Quantity, Reference, Side, StockName};
 use clap::Args;
@@ -18,6 +19,8 @@ use crate::{
     load::latency::{Latencies, REPEATS_MAX, Repeated, timed, with_repeats},
     output::{
         Report,
+        exit::CliError,
+        hint,
         terminal::{Format, Signals, print_line},
     },
 };
@@ -76,7 +79,7 @@ Examples:
 #[derive(Debug, Args)]
 #[command(after_help = RETURN_EXAMPLES)]
 pub struct ReturnArgs {
-    /// Order number. With NUMBER@CLUSTER, the command fails in any other cluster.
+    /// Order number. With NUMBER@CLUSTER, the command fails in any other cluster. A restored cluster needs that form.
     #[arg(allow_negative_numbers = true)]
     number: ClusterNumber,
     /// Quantity to return [default: all that has not been returned yet].
@@ -179,10 +182,34 @@ impl Report for Changed<'_, OrderView> {
 
 /// Runs `bazaar return`: returns all or part of a buy.
 pub async fn return_order(context: &Context, args: ReturnArgs) -> Result<()> {
-    let change = Change::new(args.key);
+    let change = Change::new(args.key.clone());
     let frontend = context.frontend.of_cluster(args.number.cluster.as_ref());
     // The server restocks by default. So send `restock: false` with `--no-restock`, and otherwise omit the field.
     let body = ReturnBody { quantity: args.quantity, restock: args.no_restock.then_some(false) };
     let request = frontend.return_order(&change.key, args.number.number, &body);
-    change.print(context, &change.send_to_frontend(context, request).await?)
+    match change.send_to_frontend(context, request).await {
+        Err(error) if error.kind == Some(ErrorKind::WrongCluster) && args.number.cluster.is_none() => {
+            Err(ambiguous_number(context, &args, error).await.into())
+        }
+        sent => change.print(context, &sent?),
+    }
+}
+
+/// Explains why a restored cluster has refused the bare order number of a return. It shows the order that has this number
+/// now, so that the user can tell whether it is the right one.
+async fn ambiguous_number(context: &Context, args: &ReturnArgs, refusal: CliError) -> CliError {
+    let number = args.number.number;
+    let mut message = "nothing was returned: the cluster was restored, and reuses order numbers; ".to_owned();
+    match context.wait_for(context.frontend.get_order(number)).await {
+        Ok(Reply { data: order, cluster_id: cluster @ Some(_), .. }) => {
+            let mut words = format!("return {}", ClusterNumber { number, cluster });
+            words.extend(args.quantity.map(|quantity| format!(" {quantity}")));
+            words.extend(args.no_restock.then_some(" --no-restock"));
+            words.extend(args.key.as_ref().map(|key| format!(" --key={}", shell_word(key.as_str()))));
+            let order = line(&order, false);
+            message += &format!("this is now {order}; if you mean that order, run: {}", hint::command(words));
+        }
+        _ => message += &format!("find the order with {}, and return it as NUMBER@CLUSTER", hint::quoted("orders")),
+    }
+    refusal.refused(message)
 }

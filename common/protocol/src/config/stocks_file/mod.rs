@@ -119,10 +119,15 @@ pub fn import_stocks(file: &[u8], renamed: &[(String, String)], purpose: Purpose
     let has_key = first.split_once('=').is_some_and(|(key, _)| key.trim() == "stock" || FIELDS.contains(&key.trim()));
     let mut faults = Faults::default();
     let (notes, entries) = if first.starts_with('[') || has_key {
-        if !renamed.is_empty() {
+        if renamed.iter().any(|(_, column)| !column.is_empty()) {
             return Err(ConfigError("this is a TOML file, which has no columns; omit --column".into()));
         }
-        (Vec::new(), toml_entries(text, &mut faults)?)
+        // `--column FIELD=` ignores a field, as it does in CSV.
+        let mut entries = toml_entries(text, &mut faults)?;
+        for entry in &mut entries {
+            entry.fields.retain(|field| renamed.iter().all(|(ignored, _)| *ignored != field.name));
+        }
+        (Vec::new(), entries)
     } else {
         let (mut entries, ignored) = csv::entries(text, renamed, purpose, &mut faults)?;
         let mut notes = Vec::new();

@@ -18,19 +18,24 @@ use bazaar_protocol::{
         ReadConsistency,
         stocks_file::{FIELDS, Import, Purpose, Row, import_stocks},
     },
+    text::shell_word,
 };
 use bazaar_runtime::Caller;
 use bazaar_shop::{
-    Cents, Listing, ListingChange, Reference, Stock, StockName,
+    Cents, Listing, ListingChange, Reference, Stock, StockName, Timestamp,
     inventory::decide_listing,
-    operation::{QuantityChange, Since, Update},
+    operation::{QuantityChange, Update},
 };
 use clap::Args;
 use futures::stream::{self, StreamExt};
 use serde::Serialize;
 use stock_bazaar::{new_key, retry::retrying};
 
-use super::{ChangeTarget, shortfall_text};
+use super::{
+    ChangeTarget,
+    count::{self, Movement},
+    shortfall_text,
+};
 use crate::{
     api::{
         OUTAGE_TIMEOUT,
@@ -49,7 +54,8 @@ pub(super) const EXAMPLES: &str = "\
 Examples:
   bazaar stocks import stocks.csv
   bazaar stocks import export.csv --column name=SKU --column quantity=Stock
-  bazaar stocks import prices.csv --update --dry-run
+  bazaar stocks import prices.csv --update --column quantity= --dry-run
+  bazaar stocks import count.csv --update --counted-at 2026-03-01T18:00:00Z
   bazaar stocks import config/stocks.toml
   bazaar stocks import - --output json
 
@@ -60,9 +66,10 @@ rerun the command to resume.
 
 With --update, existing stocks need only a name. Missing columns and empty cells change nothing; 'none' removes a \
 maximum. The quantity is the number of units on hand, including held units but excluding sold units awaiting \
-shipment. An on_hand column, if present, is used as the quantity. Sales and returns during the import still count. \
-A stock that someone else recounts concurrently is reported and left unchanged, and the exit code is 5. Import each \
-count only once: a second run puts the units sold since the first back on sale.";
+shipment. An on_hand column, if present, is used as the quantity. A different quantity for a stock that has been traded needs \
+--counted-at; the sales and returns after that time are applied to it, so a second run changes nothing. \
+'--column quantity=' updates everything but the quantities. A stock that someone else recounts concurrently is \
+reported and left unchanged, and the exit code is 5.";
 
 #[derive(Debug, Args)]
 pub(super) struct ImportArgs {
@@ -74,6 +81,9 @@ pub(super) struct ImportArgs {
     /// Also update existing stocks from the file.
     #[arg(long)]
     update: bool,
+    /// When the quantities in the file were counted or exported. Later sales and returns are applied to them.
+    #[arg(long, value_name = "TIME", value_parser = count::parse_moment, requires = "update")]
+    counted_at: Option<Timestamp>,
     /// Show what would change without applying it.
     #[arg(long)]
     dry_run: bool,
@@ -187,11 +197,20 @@ pub(super) async fn run(context: &Context, args: &ImportArgs) -> Result<()> {
     let existing: HashMap<_, _> = existing.into_iter().map(|stock| (stock.name, stock)).collect();
     let mut report = ImportReport { dry_run: args.dry_run, notes, ..ImportReport::default() };
     let mut changes = Vec::new();
+    let movements = match args.counted_at {
+        Some(moment) => Some(count::movements(context, moment, &existing, cluster.as_ref()).await?),
+        None => None,
+    };
+    let mut undated = Vec::new();
     for row in &stocks {
-        match report.plan(row, existing.get(&row.name), purpose) {
+        match report.plan(row, existing.get(&row.name), movements.as_ref(), purpose) {
             Ok(change) => changes.extend(change.map(|change| Listing { reference: args.reference.clone(), ..change })),
+            Err(reason) if reason.is::<UndatedCount>() => undated.push(row.name),
             Err(reason) => drop(report.rejected.insert(row.name, reason.to_string())),
         }
+    }
+    if !undated.is_empty() {
+        bail!(invalid(args.undated_counts(&undated)));
     }
     if !args.dry_run {
         if let Some((name, reason)) = report.rejected.first_key_value() {
@@ -215,10 +234,41 @@ pub(super) async fn run(context: &Context, args: &ImportArgs) -> Result<()> {
     }
 }
 
+/// A row has a quantity that could overwrite a sale, and the user has not said when it was counted.
+#[derive(Debug, thiserror::Error)]
+#[error("the quantity needs --counted-at")]
+struct UndatedCount;
+
+impl ImportArgs {
+    /// Says why the quantities of these stocks are refused, and how to proceed.
+    fn undated_counts(&self, stocks: &[StockName]) -> String {
+        let file = if self.file == Path::new("-") { "-".into() } else { hint::path_word(&self.file) };
+        let mut words = format!("stocks import {file} --update --column quantity=");
+        for (field, column) in self.column.iter().filter(|(field, _)| field != "quantity") {
+            words += &format!(" --column {}", shell_word(&format!("{field}={column}")));
+        }
+        words.extend(self.reference.as_ref().map(|text| format!(" --reference={}", shell_word(text.as_str()))));
+        words.extend(self.dry_run.then_some(" --dry-run"));
+        format!(
+            "its quantities could put sold units of {} on sale again; if they are a count, say when it was taken, as in \
+             --counted-at 2026-03-01T18:00:00+01:00; to update everything but the quantities, run: {}",
+            named(stocks),
+            hint::command(words)
+        )
+    }
+}
+
 impl ImportReport {
     /// Compares a row of the file with the `existing` stock of that name, and records the result in this report.
     /// Returns the change to send, or `None` if none is needed. Fails if the cluster would reject the change.
-    fn plan(&mut self, row: &Row, existing: Option<&StockView>, purpose: Purpose) -> Result<Option<Listing>> {
+    /// `movements` says what has happened since `--counted-at`, if the user has passed that.
+    fn plan(
+        &mut self,
+        row: &Row,
+        existing: Option<&StockView>,
+        movements: Option<&HashMap<StockName, Movement>>,
+        purpose: Purpose,
+    ) -> Result<Option<Listing>> {
         let key = new_key();
         let name = row.name;
         let Some(stock) = existing else {
@@ -227,11 +277,28 @@ impl ImportReport {
             self.added.push(name);
             return Ok(Some(Listing::new(key, name, change)));
         };
-        let StockView { price, on_hand, version, held, sellers, max_quantity, max_per_account, .. } = *stock;
+        let StockView { price, on_hand, trade_volume, version, held, sellers, max_quantity, max_per_account, .. } =
+            *stock;
+        let old = Stock {
+            trade_volume,
+            version,
+            held,
+            sellers,
+            max_quantity,
+            max_per_account,
+            ..Stock::new(name, price, on_hand)
+        };
+        if purpose == Purpose::Update
+            && movements.is_none()
+            && old.needs_version_for(&ListingChange::Update(row.values))
+        {
+            bail!(UndatedCount);
+        }
         let count = match row.values.quantity {
-            // Pass the version that was read, so that the new count does not undo trades made since then.
-            Some(QuantityChange::Count { on_hand: counted, .. }) if counted != on_hand => {
-                Some(QuantityChange::Count { on_hand: counted, since: Some(Since { version, on_hand }) })
+            // The change names a version, so it does not undo the trades that happen during the import either.
+            Some(QuantityChange::Count { on_hand: counted, .. }) => {
+                let movement = movements.and_then(|movements| movements.get(&name).copied());
+                movement.unwrap_or_else(|| Movement::none(stock)).needed_change(counted)?
             }
             _ => None,
         };
@@ -256,7 +323,6 @@ impl ImportReport {
         let listing = Listing::new(key, name, ListingChange::Update(update));
         // Apply the change locally with the replicas' rules to get the new values or the rejection reason. The 1 is the
         // total number of stocks, which matters only for adding one.
-        let old = Stock { version, held, sellers, max_quantity, max_per_account, ..Stock::new(name, price, on_hand) };
         let new = decide_listing(Some(&old), 1, &listing)?;
         self.updated.insert(name, differences(&old, &new));
         if self.dry_run && new.shortfall() > 0 {
@@ -278,13 +344,6 @@ impl ImportReport {
         use ErrorKind::{AlreadyListed, QuantityLimit, StockChanged, StockNotFound};
 
         let count = changes.len();
-        let sets_quantity =
-            |one: &Listing| matches!(one.change, ListingChange::Update(Update { quantity: Some(_), .. }));
-        let next = if changes.iter().any(sets_quantity) {
-            "see what is left with --dry-run, because a second run also undoes the sales of the finished stocks"
-        } else {
-            "run this again to continue"
-        };
         let send = async |listing: Listing| {
             let sent = retrying(OUTAGE_TIMEOUT, || change_stock(caller, &target.url, &listing, cluster)).await;
             (listing.name, sent.result)
@@ -309,7 +368,8 @@ impl ImportReport {
                 }
                 _ => {
                     let why = (target.explain)(&target.url, &failure);
-                    let message = format!("{name} failed after {done} of {count} stocks: {why}; {next}");
+                    let message =
+                        format!("{name} failed after {done} of {count} stocks: {why}; run this again to continue");
                     bail!(CliError::caused_by(&failure, message));
                 }
             }
