@@ -1,7 +1,7 @@
 """The checkout's four calls for Stripe. To use them, write `import stripe_payments as payments`.
 
 Their contract is in docs/guides/shop.md. They are tested against localstripe, an emulator, and have not run against
-Stripe itself. They do not report disputes or partial refunds.
+Stripe itself. They need stripe 17.2 or newer, accept only cards, and do not report disputes or partial refunds.
 
 Your payment page passes the result of `authorize` to Stripe.js. Call `finish_checkout` with the id of the payment intent
 on your return URL, and for the webhooks `payment_intent.amount_capturable_updated`, `payment_intent.canceled` and
@@ -44,6 +44,9 @@ def authorize(amount: Decimal, basket: int, version: int, cluster: str | None) -
             "amount": int(minor_units),
             "currency": CURRENCY,
             "capture_method": "manual",
+            # A card's capture has its result at once. Other methods can be "processing" for days and then fail, after
+            # the checkout has sold the goods.
+            "allowed_payment_method_types": ["card"],
             "metadata": {"basket": str(basket), "version": str(version), "cluster": cluster or ""},
         }
     )
