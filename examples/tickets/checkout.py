@@ -12,6 +12,7 @@ from stock_bazaar.types import Basket, Line
 bazaar = Bazaar("http://127.0.0.1:8080")
 HOLD_SECONDS = 15 * 60
 CART = "cart"  # The reference that tells a cart from the account's other holds.
+ENDS = {"confirmed": "basket_confirmed", "cancelled": "basket_cancelled", "expired": "hold_expired"}
 
 
 @dataclass(frozen=True)
@@ -20,6 +21,14 @@ class Outcome:
     status: Literal["pending", "paid", "voided", "refunded"]
     orders: tuple[int, ...] = ()  # What to ship. Empty unless paid.
     reason: str | None = None  # Why it was voided.
+
+
+class Outdated(Exception):
+    """The hold that a page showed has ended or changed. The `reason` is one of those of an `Outcome`."""
+
+    def __init__(self, reason: str):
+        super().__init__(reason)
+        self.reason = reason
 
 
 @contextmanager
@@ -41,15 +50,31 @@ def find_hold(account: str) -> int | None:
     return holds[0] if holds else None
 
 
-def hold_cart(account: str, cart: Mapping[str, int | str | None]) -> Basket | None:
-    """Holds exactly this cart, or raises Rejected. Returns None if it is empty.
+def tag_of(hold: Basket) -> str:
+    """Identifies a hold and its contents. A page puts this into its forms, which send it back as `shown`."""
+    return f"{hold['id']}/{hold['version']}/{response_info(hold).cluster_id}"
+
+
+def shown_hold(account: str, shown: str) -> Basket:
+    """Returns the hold that a page showed, or raises Outdated. Another tab may have paid or changed it since."""
+    hold = bazaar.get_basket(int(shown.partition("/")[0]))
+    is_own = hold.get("account") == account and hold.get("reference") == CART
+    if is_own and hold["state"] in ENDS:
+        raise Outdated(ENDS[hold["state"]])
+    if not is_own or tag_of(hold) != shown:
+        raise Outdated("basket_changed")
+    return hold
+
+
+def hold_cart(account: str, cart: Mapping[str, int | str | None], shown: str | None = None) -> Basket | None:
+    """Holds exactly this cart, or raises Rejected. Returns None if it is empty. With `shown`, changes only that hold.
 
     A quantity may be a form's text, and 0 or a blank removes the line. Text that is no integer raises ValueError,
     and an impossible name or quantity a BazaarError of the kind invalid_request. The hold then stays as it was."""
     quantities = {name: int(str(cart[name] or "").strip() or 0) for name in sorted(cart) if name}
     # Take only names and quantities from the customer, because a line can also set its price.
     lines: list[Line] = [{"name": name, "type": "buy", "quantity": units} for name, units in quantities.items() if units]
-    hold_id = find_hold(account)
+    hold_id = shown_hold(account, shown)["id"] if shown else find_hold(account)
     if not lines:
         if hold_id:
             with until_conflict():  # It may just have expired, or been paid in another tab.
@@ -66,8 +91,16 @@ def hold_cart(account: str, cart: Mapping[str, int | str | None]) -> Basket | No
     return bazaar.change_basket(hold_id, {"lines": lines, "hold_seconds": HOLD_SECONDS})
 
 
+def renew_hold(account: str, shown: str) -> Basket:
+    """Runs at "Pay". Gives the hold that the page showed a new deadline, and never reserves anything else."""
+    hold = shown_hold(account, shown)
+    # Keep the version that was shown. If another tab changes the hold right now, the payment then buys nothing.
+    hold["expires"] = bazaar.change_basket(hold["id"], {"hold_seconds": HOLD_SECONDS})["expires"]
+    return hold
+
+
 def start_payment(hold: Basket, amount: Decimal) -> str | Outcome:
-    """Returns the page on which the customer pays `amount` for a result of `hold_cart`.
+    """Returns the page on which the customer pays `amount` for a result of `renew_hold`.
 
     Providers refuse an amount of zero, so a free cart gets its outcome at once."""
     basket, version, cluster = hold["id"], hold["version"], response_info(hold).cluster_id

@@ -4,11 +4,12 @@ The checkout needs only the first four functions, whose contract is in docs/guid
 itself: its payment page, its refunds and its webhooks. The database is the provider's too; the shop has none.
 """
 
+import json
 import logging
 import secrets
 import sqlite3
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import closing
 from dataclasses import dataclass
 from decimal import Decimal
@@ -69,6 +70,8 @@ def void(id: str) -> None:
 def create_database() -> None:
     run_sql("""CREATE TABLE IF NOT EXISTS payments (id TEXT PRIMARY KEY, cents INTEGER, basket INTEGER, version INTEGER,
         cluster TEXT, status TEXT DEFAULT 'open', card TEXT, webhook_due REAL, webhook_pause REAL DEFAULT 1)""")
+    run_sql("CREATE INDEX IF NOT EXISTS payments_by_basket ON payments (basket)")
+    run_sql("CREATE TABLE IF NOT EXISTS partial_refunds (id TEXT, total INTEGER, PRIMARY KEY (id, total))")
 
 
 def pay(id: str, card: str = "good", webhook_delay_seconds: float = 0) -> None:
@@ -82,9 +85,23 @@ def refund(id: str) -> None:
     change_status(id, "captured", "refunded")
 
 
-def captured_for(basket: int) -> list[Payment]:
-    """Searches by metadata. Includes refunded payments."""
-    return select("basket = ? AND status IN ('captured', 'refunded')", basket)
+def refund_up_to(id: str, cents: int) -> None:
+    """Pays back a part of a captured payment. `cents` includes its earlier refunds, so a retry pays nothing."""
+    if cents >= get(id).cents:
+        refund(id)
+    else:
+        run_sql("INSERT OR IGNORE INTO partial_refunds VALUES (?, ?)", id, cents)
+
+
+def refunded_cents(payment: Payment) -> int:
+    [(part,)] = run_sql("SELECT max(total) FROM partial_refunds WHERE id = ?", payment.id)
+    return payment.cents if payment.is_refunded else part or 0
+
+
+def authorized_for(baskets: Iterable[int]) -> list[Payment]:
+    """Searches by metadata for the payments that were ever authorized, oldest first."""
+    found = select("basket IN (SELECT value FROM json_each(?)) ORDER BY rowid", json.dumps(list(baskets)))
+    return [payment for payment in found if payment.was_authorized]
 
 
 def send_webhooks(receiver: Callable[[str], object]) -> None:

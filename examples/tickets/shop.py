@@ -4,9 +4,11 @@ import argparse
 import hashlib
 import logging
 import os
+import re
 import secrets
 import threading
 import time
+from collections.abc import Iterable
 from contextlib import suppress
 from datetime import datetime, timedelta
 from pathlib import Path
@@ -18,6 +20,7 @@ from werkzeug.serving import make_server
 import checkout
 import payments
 from payments import Payment
+from purchases import Purchase, purchases_of, reservations_of
 from stock_bazaar import Bazaar, BazaarError, Rejected
 from stock_bazaar.types import Basket
 
@@ -42,14 +45,26 @@ def own_account() -> str:
     return account_of(request.cookies.get("visitor") or abort(403))
 
 
-def bookings_of(account: str) -> list[tuple[Basket, Payment | None]]:
-    """The purchases of a customer, newest first. Free tickets have no payment."""
-    orders = checkout.bazaar.list_orders(account=account, name=STOCK)
-    ids = sorted({order["basket"] for order in orders if "basket" in order}, reverse=True)
-    bookings: list[tuple[Basket, Payment | None]] = []
-    for basket in map(checkout.bazaar.get_basket, ids):
-        bookings += [(basket, paid) for paid in payments.captured_for(basket["id"])] if basket["total"] else [(basket, None)]
-    return bookings
+def cart_of(account: str) -> Basket | None:
+    hold_id = checkout.find_hold(account)
+    return checkout.bazaar.get_basket(hold_id) if hold_id else None
+
+
+def shown_reservation() -> tuple[int, str]:
+    """The id and the tag of the reservation on the page whose button was pressed."""
+    shown = re.fullmatch(r"([1-9][0-9]{0,17})/.+", request.form.get("hold", "")) or abort(400)
+    # The customer may have paid it in another tab, whose webhook has not arrived yet.
+    finish_payments([int(shown[1])])
+    return int(shown[1]), shown[0]
+
+
+def own_booking(payment_id: str) -> Purchase:
+    account = own_account()
+    for purchase in purchases_of(account, STOCK, reservations_of(account)):
+        paid = purchase.payment
+        if purchase.orders and paid and paid.id == payment_id and paid.status in ("captured", "refunded"):
+            return purchase
+    abort(404)
 
 
 def receive(payment_id: str) -> checkout.Outcome:
@@ -61,6 +76,19 @@ def receive(payment_id: str) -> checkout.Outcome:
     return outcome
 
 
+def finish_payments(baskets: Iterable[int]) -> None:
+    """Finishes the payments that an outage has interrupted, because their next webhook may be minutes away."""
+    for payment in payments.authorized_for(baskets):
+        if payment.status == "authorized":
+            with suppress(BazaarError):  # It stays open, and the worker logs why.
+                receive(payment.id)
+
+
+def go_to_payment(hold: Basket) -> Response:
+    started = checkout.start_payment(hold, hold["total"])
+    return redirect(f"/provider/{started}", 303) if isinstance(started, str) else show(started)
+
+
 def show(outcome: checkout.Outcome) -> Response:
     return redirect(f"/?voided={outcome.reason}" if outcome.status == "voided" else "/", 303)
 
@@ -70,14 +98,16 @@ def page() -> Response:
     cookie = request.cookies.get("visitor") or secrets.token_urlsafe()
     account = account_of(cookie)
     try:
+        reservations = reservations_of(account)
+        finish_payments(reservations)
+        hold = cart_of(account)
+        last = hold or (checkout.bazaar.get_basket(list(reservations)[-1]) if reservations else None)
+        purchases = purchases_of(account, STOCK, reservations)
         stock = checkout.bazaar.get_stock(STOCK, timeout=3)
-        hold_id = checkout.find_hold(account)
-        hold = checkout.bazaar.get_basket(hold_id) if hold_id else None
-        bookings = bookings_of(account)
     except BazaarError as error:
         logging.warning("cannot read the stock or the baskets: %s", error)
-        stock, hold, bookings = None, None, []
-    html = render_template("shop.html", stock=stock, hold=hold, bookings=bookings, quantities=QUANTITIES)
+        stock, last, purchases = None, None, []
+    html = render_template("shop.html", stock=stock, last=last, purchases=purchases, quantities=QUANTITIES)
     response = make_response(html, {"Cache-Control": "no-store"})
     # With Lax, a cross-site link sends the cookie but a cross-site form does not, which prevents CSRF.
     response.set_cookie("visitor", cookie, max_age=timedelta(days=365), httponly=True, samesite="Lax")
@@ -86,31 +116,52 @@ def page() -> Response:
 
 @app.post("/cart")
 def submit_cart() -> Response:
-    quantity = request.form.get("quantity", type=int)
+    """Reserves tickets, or changes or releases the reservation that the page showed."""
+    account, quantity = own_account(), request.form.get("quantity", type=int)
     if quantity not in (0, *QUANTITIES):
         abort(400)
-    hold = checkout.hold_cart(own_account(), {STOCK: quantity or 0})
-    if not hold:
-        return redirect("/", 303)
-    # This shop has one form, whose button both reserves and pays.
-    started = checkout.start_payment(hold, hold["total"])
-    return redirect(f"/provider/{started}", 303) if isinstance(started, str) else show(started)
+    shown_id, shown = shown_reservation() if "hold" in request.form else (None, None)
+    if (cart := cart_of(account)) and cart["state"] == "held":
+        if units(cart) == quantity and shown_id in (None, cart["id"]):
+            shown = checkout.tag_of(cart)  # The first request of a double click has made this change already.
+        elif not shown:
+            return redirect("/?problem=other_reservation", 303)
+    hold = checkout.hold_cart(account, {STOCK: quantity}, shown)
+    # Free tickets have no payment page. The customer confirms them in the shop, so that a double click books once.
+    return go_to_payment(hold) if hold and hold["total"] else redirect("/", 303)
+
+
+@app.post("/pay")
+def pay() -> Response:
+    account, (_, shown) = own_account(), shown_reservation()
+    return go_to_payment(checkout.renew_hold(account, shown))
 
 
 @app.get("/return/<payment_id>")
 def come_back(payment_id: str) -> Response:
     """Finishes the purchase at once, because the webhook may arrive only after the hold has expired."""
-    return show(receive(known_payment(payment_id).id))
+    try:
+        return show(receive(known_payment(payment_id).id))
+    except BazaarError as error:
+        logging.warning("cannot finish payment %s: %s", payment_id, error)
+        is_lost = error.kind == "wrong_cluster"  # After a restore or a reset, no retry can finish it.
+        return make_response(render_template("unavailable.html", payment=payments.get(payment_id), is_lost=is_lost), 503)
 
 
 @app.post("/bookings/<payment_id>/refund")
 def refund(payment_id: str) -> Response:
     """Refunds first: the provider's webhook then returns the tickets, even if the shop crashes here. This order is safe
     because nobody can resell a ticket, so its return cannot fail."""
-    if not any(payment and payment.id == payment_id for _, payment in bookings_of(own_account())):
-        abort(404)
+    own_booking(payment_id)
     payments.refund(payment_id)
     receive(payment_id)
+    return redirect("/", 303)
+
+
+@app.post("/bookings/<payment_id>/collect")
+def collect_refund(payment_id: str) -> Response:
+    """Pays for the tickets that the box office has taken back. The customer keeps the others."""
+    payments.refund_up_to(payment_id, own_booking(payment_id).returned_cents)
     return redirect("/", 303)
 
 
@@ -136,6 +187,14 @@ def known_payment(payment_id: str) -> Payment:
         abort(404)
 
 
+app.add_template_filter(checkout.tag_of)
+
+
+@app.template_filter()
+def units(basket: Basket) -> int:
+    return sum(line["quantity"] for line in basket["lines"])
+
+
 @app.template_filter()
 def dollars(cents: int) -> str:
     return f"${cents // 100}.{cents % 100:02}"
@@ -146,11 +205,18 @@ def seconds_left(deadline: str) -> int:
     return max(0, int(datetime.fromisoformat(deadline).timestamp() - time.time()))
 
 
+@app.errorhandler(checkout.Outdated)
+def outdated(error: checkout.Outdated) -> Response:
+    return redirect(f"/?problem={error.reason}", 303)
+
+
 @app.errorhandler(BazaarError)
 def failed(error: BazaarError) -> Response:
     if isinstance(error, Rejected) and error.error["code"] == 409:
         kind = error.error["lines"][0]["kind"] if "lines" in error.error else error.kind
         return redirect(f"/?problem={kind}", 303)
+    if error.kind == "basket_not_found":  # The page is from before a restore or a reset.
+        return redirect("/?problem=basket_changed", 303)
     # The outcome may be unknown, but no request of this shop charges twice if it is sent again.
     logging.warning("cannot handle %s: %s", request.path, error)
     return make_response(render_template("unavailable.html"), 503)

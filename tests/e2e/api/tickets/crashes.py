@@ -15,6 +15,7 @@ import checkout
 import payments
 import shop
 from books import are_webhooks_done, ask_to_kill_the_leader, bazaar, catalog, check_books, wait_until
+from forms import Page
 from stock_bazaar import BazaarError, Rejected, ResponseInfo
 
 # More than any step executes.
@@ -30,10 +31,13 @@ class Buyer:
         cookie = secrets.token_hex(12)
         self.browser, self.account, self.pages = shop.app.test_client(), shop.account_of(cookie), []
         self.browser.set_cookie("visitor", cookie)
+        self.shown = {}
 
     def post(self, path, **form):
         response = self.browser.post(path, data=form)
-        assert response.status_code == 303 and "problem" not in response.location, response
+        assert response.status_code == 303, response
+        # A retry may find that the first request has already changed or ended the reservation on its page.
+        assert "problem" not in response.location or (self.shown and "problem=basket_" in response.location), response
         return response.location
 
     def tickets(self):
@@ -42,7 +46,19 @@ class Buyer:
 
 
 def submit(quantity):
-    return lambda buyer: buyer.pages.append(buyer.post("/cart", quantity=quantity).removeprefix("/provider/"))
+    return lambda buyer: buyer.pages.append(buyer.post("/cart", quantity=quantity, **buyer.shown).removeprefix("/provider/"))
+
+
+def look(buyer):
+    _, buyer.shown = Page(buyer.browser.get("/").text).buttons["continue"]
+
+
+def press_pay(buyer):
+    buyer.post("/pay", **buyer.shown)
+
+
+def reload(buyer):
+    assert buyer.browser.get("/").status_code == 200
 
 
 def pay(card="good", page=-1):
@@ -59,6 +75,10 @@ def come_back(buyer):
 
 def refund(buyer):
     buyer.post(f"/bookings/{buyer.pages[-1]}/refund")
+
+
+def collect(buyer):
+    buyer.post(f"/bookings/{buyer.pages[-1]}/collect")
 
 
 def work(_):
@@ -136,18 +156,23 @@ STORIES = [
     ([], submit(2), (2, 0)),
     ([], ask_for_too_many, (0, 0)),
     ([], empty_an_unknown_cart, (0, 0)),
-    ([submit(2)], submit(1), (1, 0)),
-    ([submit(2)], submit(0), (0, 0)),
+    ([submit(2), look], submit(1), (1, 0)),
+    ([submit(2), look], submit(0), (0, 0)),
+    ([submit(2), look], press_pay, (2, 0)),
+    ([submit(2), look, submit(1)], press_pay, (1, 0)),
+    ([submit(2), look, pay()], press_pay, (0, 2)),
+    ([submit(2), pay()], reload, (0, 2)),
     ([submit(2), lose_a_race], submit(2), (2, 0)),
     ([submit(2), pay()], come_back, (0, 2)),
     ([submit(2), pay("declined")], work, (2, 0)),
     ([submit(2), pay("lapsing")], work, (0, 0)),
     ([submit(2), pay()], work_with_a_wrong_token, (0, 2)),
     ([submit(2), cancel_hold, pay()], work, (0, 0)),
-    ([submit(2), submit(1), pay(page=0)], work, (1, 0)),
+    ([submit(2), look, submit(1), pay(page=0)], work, (1, 0)),
     ([submit(2), submit(2), pay(page=0), pay(page=1)], work, (0, 2)),
     ([submit(2), pay(), come_back], refund, (0, 0)),
     ([submit(2), pay(), come_back, box_office_returns], refund, (0, 0)),
+    ([submit(2), pay(), come_back, box_office_returns], collect, (0, 0)),
 ]
 kills = 0
 for earlier, step, expected in STORIES:
@@ -173,7 +198,8 @@ for earlier, step, expected in STORIES:
     else:
         raise AssertionError("a step has more lines than were tried")
     wait_until(lambda: work(buyer) or are_webhooks_done())
-for function in [checkout.until_conflict.__wrapped__, checkout.find_hold, checkout.hold_cart, checkout.finish_checkout, checkout.confirm]:
+holding = [checkout.until_conflict.__wrapped__, checkout.find_hold, checkout.shown_hold, checkout.hold_cart, checkout.renew_hold]
+for function in [*holding, checkout.finish_checkout, checkout.confirm]:
     body = {line for _, line in dis.findlinestarts(function.__code__)} - {None, function.__code__.co_firstlineno}
     spared = {f"checkout.py {line}" for line in body} - set(KILLED_AT.read_text().splitlines())
     assert not spared, f"no process was killed at {spared}"

@@ -17,6 +17,7 @@ import httpx
 import payments
 import shop
 from books import are_webhooks_done, ask_to_kill_the_leader, bazaar, catalog, check_books, wait_until
+from forms import Page
 from werkzeug.serving import make_server
 
 CUSTOMERS, TICKETS, VISITS_PER_TAB = 200, 50, 2
@@ -35,14 +36,20 @@ def serve():
 
 
 def visit(browser, cookie, dice, payer_of):
-    """One tab submits a cart. Its customer may then pay, come back from the provider, and ask for a refund."""
+    """One tab opens the shop and presses a button. Its customer may then pay, come back from the provider, and ask for a refund."""
 
-    def send(method, path, **form):
+    def request(method, path, **form):
         response = browser.request(method, path, data=form, headers={"Cookie": f"visitor={cookie}"})
         assert response.status_code in (200, 303, 503), response
-        return response.headers.get("location", "")
+        return response
 
-    page = send("POST", "/cart", quantity=dice.choice([0, 1, 1, 2, 2]))
+    def send(method, path, **form):
+        return request(method, path, **form).headers.get("location", "")
+
+    buttons = Page(request("GET", "/").text).buttons
+    # If the tickets are sold out, the customer tries the form of an older page.
+    path, fields = dice.choice([buttons.get("reserve", ("/cart", {})), *buttons.values()])
+    page = send("POST", path, **{"quantity": dice.choice([1, 2])} | fields)
     if page.startswith("/provider/") and dice.random() < 0.9:
         id = page.removeprefix("/provider/")
         payer_of[id] = shop.account_of(cookie)
