@@ -9,9 +9,12 @@ use bazaar_harness::{
     process::{Process, binary},
     wait_until,
 };
+use serde_json::json;
 
 use super::packages::{shell, wait_installed};
 use crate::browser::Browser;
+
+const STRIPE: &str = "stripe==17.2.0";
 
 /// A cluster with tickets. Its directory contains everything the example needs, and the `extra` Python packages.
 async fn prepare_shop(tickets: &str, extra: &str) -> Result<Cluster> {
@@ -26,6 +29,11 @@ async fn prepare_shop(tickets: &str, extra: &str) -> Result<Cluster> {
 /// The command that runs a script of this directory. The URLs of a frontend and of the catalog must follow.
 fn python(script: &str) -> String {
     format!(r#"env PYTHONPATH="$project/examples/tickets" venv/bin/python "$project/tests/e2e/api/tickets/{script}""#)
+}
+
+async fn run_script(cluster: &Cluster, script: &str, arguments: &str) -> Result<()> {
+    let command = format!("exec {} {} {} {arguments}", python(script), cluster.url(), cluster.url_of(Name::Catalog));
+    wait_installed(shell(cluster, "customers", &command)?).await
 }
 
 /// Runs a script, and kills the leader whenever it prints a dot.
@@ -61,9 +69,22 @@ async fn each_customer_in_a_rush_pays_for_exactly_their_tickets() -> Result<()> 
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "python"), ignore = "needs Python")]
+async fn the_example_shop_acts_on_what_its_page_showed_and_shows_what_a_customer_has() -> Result<()> {
+    run_script(&prepare_shop("1", "").await?, "pages.py", "").await
+}
+
+#[tokio::test]
+#[cfg_attr(not(all(feature = "python", feature = "stripe")), ignore = "needs Python and STRIPE_TEST_KEY")]
+async fn the_checkout_passes_its_scenarios_in_the_test_mode_of_stripe() -> Result<()> {
+    let cluster = prepare_shop("1", STRIPE).await?;
+    run_script(&cluster, "scenarios.py", "--stripe-test-mode").await
+}
+
+#[tokio::test]
 #[cfg_attr(not(all(feature = "python", feature = "root", feature = "ipv6")), ignore = "needs Python, root and IPv6")]
 async fn the_checkout_has_valid_types_and_passes_all_scenarios_with_both_providers() -> Result<()> {
-    let cluster = prepare_shop("1", "mypy stripe==17.2.0 localstripe==1.15.10").await?;
+    let cluster = prepare_shop("1", &format!("mypy {STRIPE} localstripe==1.15.10")).await?;
     wait_installed(shell(&cluster, "types", r#"venv/bin/mypy --strict "$project"/examples/tickets/*.py"#)?).await?;
     // The namespace needs a cluster of its own, which ends with the script.
     let commands = format!(
@@ -103,5 +124,15 @@ async fn the_example_shop_keeps_the_tickets_of_a_buyer_who_comes_back_from_anoth
         page.screenshot(780, &Path::new(&directory).join("tickets.png")).await?;
     }
     press("refund", "your money back").await?;
-    press("release", "3 left").await
+    press("release", "3 left").await?;
+
+    // An open page notices by itself that its reservation has ended.
+    press("reserve", "asks for $49.00").await?;
+    page.go(&url).await?;
+    let hold = page.eval("document.querySelector('[name=hold]').value.split('/')[0]").await?;
+    let change = format!("{}/baskets/{}/change", cluster.url(), hold.as_str().context("the page has no hold")?);
+    let http = bazaar_runtime::security::tls::http_client().build()?;
+    http.post(change).json(&json!({ "hold_seconds": 3 })).send().await?.error_for_status()?;
+    page.go(&url).await?;
+    page.wait_for_text("#purchases", "Your reservation of 1 ticket has expired").await
 }

@@ -1,20 +1,24 @@
 """Every situation that the checkout must handle, and the contract of the provider's calls, with both providers.
 
 Add a row before you change the checkout. The third argument is the `bazaar` binary, for a cluster with default ports.
+With `--stripe-test-mode` in its place, the rows that need no restore run against Stripe, with the key in STRIPE_TEST_KEY.
 """
 
 import logging
+import os
 import secrets
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from decimal import Decimal
 from pathlib import Path
 from unittest.mock import patch
 
 import checkout
+import stripe
 from books import bazaar, catalog, wait_until
-from providers import Fake, Stripe
+from providers import Fake, LocalStripe, Stripe
 from stock_bazaar import BazaarError, Rejected, ResponseInfo, response_info
 
 # A name, the steps, what the steps report, and at the end: units held, units owned and cents kept. A step is a method of
@@ -34,6 +38,11 @@ SCENARIOS = [
     ("a rejected change", "buy 2; cart 4; finish", "!basket_rejected paid", (0, 2, 1000)),
     ("a count", "buy 2; stock on_hand 1; finish; cart 2; buy 1; finish", "basket_rejected !basket_rejected paid", (0, 1, 500)),
     ("emptied while another tab pays", "buy 1; finish; empty_late", "paid", (0, 1, 500)),
+    ("Pay keeps the price", "cart 2; stock price 9; renew; start; pay; finish", "paid", (0, 2, 1000)),
+    ("Pay after another tab has paid", "buy 1; finish; renew; edit 2; edit 0", "paid" + " !basket_confirmed" * 3, (0, 1, 500)),
+    ("Pay after the deadline", "cart 1; expire; renew", "!hold_expired", (0, 0, 0)),
+    ("Pay while another tab changes the cart", "cart 1; renew_during_change; start; pay; finish", "basket_changed", (2, 0, 0)),
+    ("Pay twice for a free cart", "cart 1; renew; start 0; renew", "paid !basket_confirmed", (0, 1, 0)),
     ("double clicks", "double_clicks 1; double_clicks 3", "", (3, 0, 0)),
     ("edits start no payment", "cart 1; cart 2; cart 3; cart 1", "", (1, 0, 0)),
     ("a hold that is not found again", "cart_unfindable", "", (1, 0, 0)),
@@ -65,8 +74,9 @@ SCENARIOS = [
     ("contract: capture", "buy 1; capture; capture; void; get", "True True !RuntimeError authorized", (1, 0, 500)),
     ("contract: refund", "buy 1; capture; refund; get; capture", "True authorized+refunded True", (1, 0, 0)),
 ]
-# The fake has only dollars.
-CURRENCIES = [
+# The fake has only dollars and cards.
+ONLY_STRIPE = [
+    ("no method whose capture can fail late", "cart 1; start; methods", "card", (1, 0, 0)),
     ("yen", "currency jpy; cart 1; start 0.50; start 5000; pay; finish", "!ValueError paid", (0, 1, 5000)),
     ("an unknown currency", "currency kwd; cart 1; start", "!ValueError", (1, 0, 0)),
 ]
@@ -94,6 +104,17 @@ class Customer:
         with patch.object(checkout, "payments", None):
             self.hold = checkout.hold_cart(self.name, {self.name: quantity, "Removed": "0", "Missing": None, "": "1"})
 
+    def edit(self, quantity):
+        checkout.hold_cart(self.name, {self.name: quantity}, checkout.tag_of(self.hold))
+
+    def renew(self):
+        self.hold = checkout.renew_hold(self.name, checkout.tag_of(self.hold))
+
+    def renew_during_change(self):
+        with patch.object(checkout, "shown_hold", return_value=self.hold):
+            checkout.hold_cart(self.name, {self.name: 2})
+            self.renew()
+
     def cart_unfindable(self):
         with patch.object(checkout, "find_hold", return_value=None):
             self.cart(1)
@@ -120,7 +141,11 @@ class Customer:
         self.pay()
 
     def finish(self, index=-1):
-        [outcome] = set(at_once(4, lambda: checkout.finish_checkout(self.ids[int(index)])))
+        def deliver():
+            with suppress(stripe.RateLimitError):  # Stripe can refuse parallel requests, and resends the webhook.
+                return checkout.finish_checkout(self.ids[int(index)])
+
+        [outcome] = set(at_once(4, lambda: wait_until(deliver)))
         return self.report(outcome)
 
     def finish_forbidden(self):
@@ -167,6 +192,9 @@ class Customer:
         assert (payment.basket, payment.version, payment.cluster) == (hold["id"], hold["version"], response_info(hold).cluster_id)
         return ("authorized" if payment.was_authorized else "new") + "+refunded" * payment.is_refunded
 
+    def methods(self):
+        return "+".join(self.provider.methods(self.ids[-1]))
+
     def currency(self, code):
         self.calls.CURRENCY = code
 
@@ -175,7 +203,9 @@ class Customer:
         wait_until(lambda: bazaar.get_basket(self.hold["id"])["state"] == "expired")
 
     def stock(self, field, value):
-        catalog.change_stock({"action": "set", "name": self.name, field: int(value)})
+        stock = bazaar.get_stock(self.name)
+        change = {"action": "set", "name": self.name, field: int(value), "version": stock["version"]}
+        catalog.change_stock(change, cluster_id=response_info(stock).cluster_id)
 
     def return_by_hand(self):
         bazaar.return_basket(self.hold["id"])
@@ -195,6 +225,8 @@ class Customer:
             return getattr(self, method)(*arguments)
         except BazaarError as error:
             return f"!{error.kind}"
+        except checkout.Outdated as error:
+            return f"!{error.reason}"
         except (ValueError, RuntimeError) as error:
             return f"!{type(error).__name__}"
 
@@ -207,11 +239,15 @@ class Customer:
 
 logging.disable(logging.WARNING)
 failures = 0
-for provider, rows in [(Fake(), SCENARIOS), (Stripe(), SCENARIOS + CURRENCIES)]:
+if sys.argv[3] == "--stripe-test-mode":
+    runs = [(Stripe(os.environ["STRIPE_TEST_KEY"]), [row for row in SCENARIOS + ONLY_STRIPE if "restore" not in row[1]])]
+else:
+    runs = [(Fake(), SCENARIOS), (LocalStripe(), SCENARIOS + ONLY_STRIPE)]
+for provider, rows in runs:
     checkout.payments = provider.calls
     for name, steps, *expected in rows:
         customer = Customer(provider)
         found = [" ".join(filter(None, map(customer.run, steps.split(";")))), customer.books()]
         failures += found != expected
-        print(f"{type(provider).__name__:7}{name:36}", *found, "" if found == expected else f"WRONG, expected {expected}")
+        print(f"{type(provider).__name__:12}{name:40}", *found, "" if found == expected else f"WRONG, expected {expected}")
 sys.exit(failures)
