@@ -46,8 +46,10 @@ def visit(browser, cookie, dice, payer_of):
     def send(method, path, **form):
         return request(method, path, **form).headers.get("location", "")
 
-    buttons = Page(request("GET", "/").text).buttons
-    # If the tickets are sold out, the customer tries the form of an older page.
+    buttons = {}
+    with suppress(httpx.TransportError):
+        buttons = Page(request("GET", "/").text).buttons
+    # If the page does not load, or the tickets are sold out, the customer tries the form of an older page.
     path, fields = dice.choice([buttons.get("reserve", ("/cart", {})), *buttons.values()])
     page = send("POST", path, **{"quantity": dice.choice([1, 2])} | fields)
     if page.startswith("/provider/") and dice.random() < 0.9:
