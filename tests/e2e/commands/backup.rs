@@ -26,7 +26,9 @@ fn refusal(cluster: &Cluster, code: i32, arguments: &[&str]) -> Result<String> {
     let text = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.code() == Some(code), "{arguments:?} exited with {}: {text}", output.status);
     // A slow command first prints what it is waiting for, and an outage is explained after the error.
-    let is_note = |line: &str| ["waiting for ", "status: ", "hint: "].iter().any(|start| line.starts_with(start));
+    let is_note = |line: &str| {
+        ["about the backup: ", "waiting for ", "status: ", "hint: "].iter().any(|start| line.starts_with(start))
+    };
     match text.lines().filter(|line| !is_note(line)).collect::<Vec<_>>()[..] {
         ref lines if lines.iter().rposition(|line| line.starts_with("error: ")) == Some(0) => Ok(lines.join("\n")),
         _ => bail!("expected one error message, got: {text}"),

@@ -265,6 +265,8 @@ async fn restore_and_recover_keep_baskets_deadlines_returns_positions_and_rules(
         script(cluster, &[("basket confirm 3 --output json", 5, "hold_expired")])?;
         let after = view(cluster)?;
         ensure!(after == before, "{before} became {after}");
+        let id = report(cluster, 0, bought)?["cluster_id"].take();
+        let give_back = format!("return 1@{}", id.as_str().context("the basket names no cluster")?);
         script(
             cluster,
             &[
@@ -273,7 +275,7 @@ async fn restore_and_recover_keep_baskets_deadlines_returns_positions_and_rules(
                 ("buy S1 1 --account ann --output json", 5, "account_limit"),
                 ("sell S1 1 --account bob --output json", 5, "insufficient_position"),
                 ("basket confirm 2", 0, "4 S1 buy 2 15.99"),
-                ("return 1", 0, "returned 2 S1 from order 1 at 15.99"),
+                (&give_back, 0, "returned 2 S1 from order 1 at 15.99"),
                 ("check", 0, ""),
             ],
         )?;

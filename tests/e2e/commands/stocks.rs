@@ -81,7 +81,7 @@ async fn a_removed_stock_stays_removed_after_a_restart_and_continues_when_it_is_
     }
     ensure!(!succeeds(&cluster, "stocks")?.contains("NewCo"), "a removed stock is listed");
     succeeds(&cluster, "check")?;
-    let added = succeeds(&cluster, "stocks add NewCo --price 5 --quantity 7 --output json")?;
+    let added = succeeds(&cluster, "stocks add NewCo --price 5 --quantity 7 --sellers anyone --output json")?;
     // The import, the sale and the removal were versions 1 to 3.
     ensure!(serde_json::from_str::<Value>(&added)?["stock_version"] == 4, "{added}");
     succeeds(&cluster, "trade buy NewCo 7")?;

@@ -118,7 +118,7 @@ async fn operators_and_experiments_need_a_token_with_the_right_scope() -> Result
         request.bearer_auth(token).json(&serde_json::json!({ "to": successor })).send().await
     };
     let list = async |token: &str| {
-        let body = serde_json::json!({ "action": "list", "name": "New", "price": 1.5, "quantity": 1_000_000 });
+        let body = serde_json::json!({ "action": "list", "name": "New", "price": 1.5, "quantity": 1_000_000, "sellers": "anyone" });
         let request = cluster.client().post(format!("{}/admin/stocks", cluster.url_of(Name::Catalog)));
         request.bearer_auth(token).json(&body).send().await
     };

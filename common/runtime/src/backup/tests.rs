@@ -226,7 +226,10 @@ fn a_manifest_says_which_releases_can_run_the_backup_and_its_text_is_safe_to_pri
     let first = manifest_of(&Contents::new());
     assert_eq!(first.releases(), "every release can run it (cluster version 1, written by 0.1.0)");
     let later = Manifest { cluster_version: 2, release: "0.2.0-rc.1+a".into(), ..first.clone() };
-    assert!(later.releases().contains("no release from before that upgrade can run it; release 0.2.0-rc.1+a, which"));
+    assert_eq!(
+        later.releases(),
+        "only releases with cluster version 2 can run it, such as 0.2.0-rc.1+a, which wrote it"
+    );
     let parsed = |manifest: &Manifest| parse_manifest(&serde_json::to_vec(manifest).unwrap()).ok();
     assert_eq!(parsed(&later), Some(later));
     assert_eq!(parsed(&Manifest { release: "\u{1b}[2J".into(), ..first }), None);

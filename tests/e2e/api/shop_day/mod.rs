@@ -102,7 +102,8 @@ impl Shop {
             let change = json!({"lines": priced, "hold_seconds": 3_600});
             response = self.post(format!("{url}/change"), &format!("{id}-changed"), Some(change)).await?;
             ensure!(response["data"]["state"] == "held", "{response}");
-            response = self.post(format!("{url}/confirm"), &format!("{id}-paid"), None).await?;
+            let paid = json!({"version": response["data"]["version"]});
+            response = self.post(format!("{url}/confirm"), &format!("{id}-paid"), Some(paid)).await?;
             // A write-off consumed held units.
             if response["data"].is_null() {
                 self.post(format!("{url}/cancel"), &format!("{id}-refunded"), None).await?;
