@@ -343,7 +343,8 @@ export interface components {
             quantity: components["schemas"]["Quantity"];
         };
         /**
-         * @description Who may sell a stock: `anyone`, only accounts that own it (`owners`), or `nobody`. `nobody` still allows returns.
+         * @description Who may sell a stock: `anyone`, only accounts that own it (`owners`), or `nobody`, the default for a new stock.
+         *     `nobody` still allows returns.
          * @enum {string}
          */
         Sellers: "anyone" | "owners" | "nobody";
@@ -440,7 +441,7 @@ export interface components {
         Token: {
             /** @description The only account that the token sees and trades as. */
             account?: components["schemas"]["AccountId"];
-            /** @description Missing if the request has needed no token. */
+            /** @description Missing if tokens are off. */
             name?: string;
             /** @description All scopes if tokens are off. */
             scopes: components["schemas"]["Permission"][];
@@ -509,7 +510,7 @@ export interface components {
             order: components["schemas"]["Order"];
             reference?: components["schemas"]["Reference"];
             time: components["schemas"]["Time"];
-            /** @description The name of the token that made the change. Bound tokens and anonymous readers see no other names. */
+            /** @description The name of the token that made the change. A bound token sees no other names. */
             token?: string;
             /** @enum {string} */
             type: "order";
@@ -533,7 +534,7 @@ export interface components {
             number: number;
             reference?: components["schemas"]["Reference"];
             time: components["schemas"]["Time"];
-            /** @description The name of the token that made the change. Bound tokens and anonymous readers see no other names. */
+            /** @description The name of the token that made the change. A bound token sees no other names. */
             token?: string;
             /** @enum {string} */
             type: "hold_made" | "hold_changed" | "hold_confirmed" | "hold_cancelled" | "hold_expired";
@@ -552,7 +553,7 @@ export interface components {
             /** @description For the type `stock_changed`: the resulting stock. */
             stock: components["schemas"]["InventoryStock"];
             time: components["schemas"]["Time"];
-            /** @description The name of the token that made the change. Bound tokens and anonymous readers see no other names. */
+            /** @description The name of the token that made the change. A bound token sees no other names. */
             token?: string;
             /** @enum {string} */
             type: "stock_changed";
@@ -569,7 +570,7 @@ export interface components {
             number: number;
             reference?: components["schemas"]["Reference"];
             time: components["schemas"]["Time"];
-            /** @description The name of the token that made the change. Bound tokens and anonymous readers see no other names. */
+            /** @description The name of the token that made the change. A bound token sees no other names. */
             token?: string;
             /** @enum {string} */
             type: "(a later type)";
@@ -639,7 +640,7 @@ export interface components {
             /**
              * Format: int64
              * @description The unsold units in stock: includes held units, but not sold units awaiting shipment.
-             *     It can be less than the held quantity.
+             *     It can be less than the held quantity. A count that could overwrite a sale needs `since` or `version`.
              */
             on_hand?: number | null;
             /** @description False closes the stock. */
@@ -647,7 +648,8 @@ export interface components {
             price?: components["schemas"]["RequestedPrice"] | null;
             /**
              * Format: int64
-             * @description An alternative to `on_hand`: the available quantity, excluding held units.
+             * @description An alternative to `on_hand`: the available quantity, excluding held units. If it could overwrite a sale or a
+             *     hold, it needs `version`.
              */
             quantity?: number | null;
             reference?: components["schemas"]["Reference"] | null;
