@@ -1,6 +1,6 @@
 //! `bazaar check`: verifies that all copies of the orders and stocks agree, and that no order is lost or duplicated.
 //!
-//! The replicas, the catalog and the frontend each have a copy of some data. The check reads these copies over HTTP,
+//! The replicas, the catalog and the frontends each have a copy of some data. The check reads these copies over HTTP,
 //! and prints one row for each rule, marked `PASS` or `FAIL`:
 //!
 //! - [`replicas`] compares the replicas' order counts and digests, and lets each replica audit its own state.
@@ -25,23 +25,30 @@ use std::{
 
 use anyhow::{Context as _, Result, bail};
 use audit::OrderAudit;
-use bazaar_protocol::{Address, config::ReadConsistency, limits::PAGE_ORDERS_MAX};
+use bazaar_protocol::{
+    Address,
+    config::{ClusterConfig, ReadConsistency},
+    limits::PAGE_ORDERS_MAX,
+};
+use bazaar_runtime::Caller;
 use clap::Args;
 use futures::future::{join, join_all};
 use replicas::OrderCounts;
 use stock_bazaar::{retry::retrying, types::EventFilter};
 use stocks::{Inventories, Inventory, Rebuilt, StockCopies};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
+use super::status::Frontends;
 use crate::{
     api::{
         OUTAGE_TIMEOUT,
-        admin::{Replica, must_be_permitted, stocks_at},
+        admin::{LOOK_TIMEOUT, Replica, must_be_permitted, stocks_at},
         frontend::{Frontend, explained},
         health::{must_be_connected, overview, voters},
     },
     context::Context,
     load::record::{SavedRecords, parse_records},
+    local_cluster::LocalCluster,
     output::{
         counted,
         exit::{CliError, Exit, Failure},
@@ -60,7 +67,7 @@ const EXAMPLES: &str = "\
 Examples:
   bazaar check
   bazaar check --records acknowledged   also verify a workload's recorded orders
-  bazaar check --allow-unreachable      ignore replicas that are down";
+  bazaar check --allow-unreachable      skip replicas and frontends that are down";
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
@@ -68,7 +75,7 @@ pub struct CheckArgs {
     /// File of acknowledged orders that must exist, as written by 'bazaar workload --records'.
     #[arg(long, value_name = "FILE")]
     pub records: Option<PathBuf>,
-    /// Do not fail if some replicas are unreachable.
+    /// Do not fail if some replicas or frontends are unreachable.
     #[arg(long)]
     pub allow_unreachable: bool,
 }
@@ -96,7 +103,9 @@ pub async fn rows(context: &Context, args: &CheckArgs) -> Result<Vec<Row>> {
     let counts = order_counts(frontend, &all).await?;
     let reachable: Vec<Replica> =
         all.iter().zip(&counts).filter(|(_, (_, count))| count.is_ok()).map(|(replica, _)| replica.clone()).collect();
-    let mut rows = vec![replicas::reachable_row(&counts, args.allow_unreachable)];
+    let mut rows = vec![replicas::reachable_row("replica", &counts, args.allow_unreachable)];
+    let (frontends, frontends_row) = reachable_frontends(context, &config, args.allow_unreachable).await?;
+    rows.extend(frontends_row);
     rows.extend(records_row);
 
     // This read shows whether the cluster is available, so that no later step waits for it again. Retries bridge an
@@ -133,7 +142,9 @@ pub async fn rows(context: &Context, args: &CheckArgs) -> Result<Vec<Row>> {
         Ok(()) => {
             rows.extend(audit.rows(replicas::known(&counts).max().unwrap_or(0)));
             rows.push(rebuilt.row());
-            rows.push(agreement_row(frontend, &config.catalog.service, &reachable, &inventories).await);
+            rows.push(
+                agreement_row(frontend.caller(), &config.catalog.service, &frontends, &reachable, &inventories).await,
+            );
             rows.extend(replicas::audit_rows(&reachable).await);
         }
         Err(failure) => rows.push(unreadable_row(frontend, audit.last_number(), &failure)),
@@ -157,6 +168,29 @@ async fn order_counts(frontend: &Frontend, all: &[Replica]) -> Result<OrderCount
     must_be_permitted(&members)?;
     must_be_connected(&overview)?;
     Ok(counts)
+}
+
+/// Returns the frontends whose stocks can be compared. If the cluster has several, the row says which are down.
+async fn reachable_frontends(
+    context: &Context,
+    config: &ClusterConfig,
+    allow_unreachable: bool,
+) -> Result<(Vec<Frontend>, Option<Row>)> {
+    let Frontends { urls, .. } = Frontends::of(context, config, LocalCluster::find(context).as_ref(), &[]).await?;
+    if urls.len() == 1 {
+        // The orders are read from it, which shows whether it is down.
+        return Ok((vec![context.frontend.clone()], None));
+    }
+    let all: Vec<Frontend> = urls.iter().map(|url| Ok(context.at(url)?.frontend)).collect::<Result<_>>()?;
+    let responses = all.iter().map(async |frontend| {
+        let response = timeout(LOOK_TIMEOUT, frontend.get_liveness()).await;
+        let response = response.map_or(Err(Failure::Timeout), |response| response.map_err(Failure::from));
+        (frontend.url(), response.map_err(Into::into))
+    });
+    let responses = join_all(responses).await;
+    let live = all.iter().zip(&responses).filter(|(_, (_, response))| response.is_ok());
+    let live = live.map(|(frontend, _)| frontend.clone()).collect();
+    Ok((live, Some(replicas::reachable_row("frontend", &responses, allow_unreachable))))
 }
 
 /// The row that reports a failed read of the orders after the number `last`.
@@ -195,13 +229,19 @@ fn read_records(path: &Path) -> Result<SavedRecords> {
 
 /// Compares all copies of the stocks, and retries while a lagging copy can still catch up. `earlier` has
 /// the replicas' stocks from before the first comparison.
-async fn agreement_row(frontend: &Frontend, catalog: &Address, reachable: &[Replica], earlier: &Inventories) -> Row {
+async fn agreement_row(
+    caller: &Caller,
+    catalog: &Address,
+    frontends: &[Frontend],
+    reachable: &[Replica],
+    earlier: &Inventories,
+) -> Row {
     let deadline = Instant::now() + AGREEMENT_TIMEOUT;
     // The copies from the previous round, and the time since which they have not changed.
     let mut previous: Option<(StockCopies, Instant)> = None;
     loop {
         let asked = Instant::now();
-        let copies = read_stocks(frontend, catalog, reachable).await;
+        let copies = read_stocks(caller, catalog, frontends, reachable).await;
         let row = stocks::agreement(earlier, &copies);
         let now = Instant::now();
         let since = match &previous {
@@ -251,19 +291,20 @@ async fn read_inventories(reachable: &[Replica]) -> Inventories {
     join_all(inventories).await
 }
 
-/// Reads every copy of the stocks: first those of the catalog and the frontend, then those of the replicas.
-async fn read_stocks(frontend: &Frontend, catalog: &Address, reachable: &[Replica]) -> StockCopies {
+/// Reads every copy of the stocks: first those of the catalog and the frontends, then those of the replicas.
+async fn read_stocks(caller: &Caller, catalog: &Address, frontends: &[Frontend], reachable: &[Replica]) -> StockCopies {
+    let frontends = frontends.iter().map(async |frontend| {
+        let stocks = frontend.get_stocks().await;
+        (frontend.url().to_owned(), stocks.map(|reply| reply.data).map_err(|failure| failure.to_string()))
+    });
     // Accept stale values from the catalog. A distant or slow catalog gets no lease and so rejects current reads, but
     // its copy can still be compared.
-    let (catalog, frontend) = join(
-        stocks_at(frontend.caller(), &frontend.caller().url(catalog, ""), ReadConsistency::StaleOk),
-        frontend.get_stocks(),
-    )
-    .await;
+    let (catalog, frontends) =
+        join(stocks_at(caller, &caller.url(catalog, ""), ReadConsistency::StaleOk), join_all(frontends)).await;
     StockCopies {
         replicas: read_inventories(reachable).await,
         catalog: catalog.map(|(stocks, _)| stocks).map_err(|failure| failure.to_string()),
-        frontend: frontend.map(|reply| reply.data).map_err(|failure| failure.to_string()),
+        frontends,
     }
 }
 

@@ -1,6 +1,6 @@
 //! Compares the replicas' order counts and digests, and collects their audits.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, fmt::Display, time::Duration};
 
 use anyhow::{Result, anyhow};
 use bazaar_protocol::{
@@ -33,21 +33,21 @@ pub async fn order_counts(replicas: &[Replica]) -> OrderCounts {
     join_all(counts).await
 }
 
-/// Checks that all replicas responded. With `allow_unreachable`, one response is enough.
-pub fn reachable_row(counts: &OrderCounts, allow_unreachable: bool) -> Row {
-    const NAME: &str = "replicas are reachable";
-    let unreachable = |(id, count): &(ReplicaId, Result<u64>)| {
-        count.as_ref().err().map(|reason| format!("replica {id} is down ({reason})"))
-    };
-    let missing: Vec<String> = counts.iter().filter_map(unreachable).collect();
-    let text = format!("{} of {}", counts.len() - missing.len(), counts.len());
+/// Checks that all processes of a `kind`, such as `replica`, responded. With `allow_unreachable`, one response is enough.
+pub fn reachable_row<T>(kind: &str, responses: &[(impl Display, Result<T>)], allow_unreachable: bool) -> Row {
+    let name = format!("{kind}s are reachable");
+    let missing: Vec<String> = responses
+        .iter()
+        .filter_map(|(id, response)| response.as_ref().err().map(|reason| format!("{kind} {id} is down ({reason})")))
+        .collect();
+    let text = format!("{} of {}", responses.len() - missing.len(), responses.len());
     let text = if missing.is_empty() { text } else { format!("{text}; {}", missing.join(", ")) };
-    let enough = missing.is_empty() || (allow_unreachable && missing.len() < counts.len());
+    let enough = missing.is_empty() || (allow_unreachable && missing.len() < responses.len());
     if !enough {
-        return Row::fail(NAME, text);
+        return Row::fail(&name, text);
     }
-    let unchecked = (!missing.is_empty()).then(|| format!("{} of {} replicas", missing.len(), counts.len()));
-    Row { unchecked, ..Row::pass(NAME, text) }
+    let unchecked = (!missing.is_empty()).then(|| format!("{} of {} {kind}s", missing.len(), responses.len()));
+    Row { unchecked, ..Row::pass(&name, text) }
 }
 
 /// The counts of the replicas that responded.
@@ -154,10 +154,10 @@ mod tests {
     #[test]
     fn an_unreachable_replica_fails_unless_it_is_allowed_and_another_responds() {
         let counts = vec![(1, Ok(3)), (2, Err(anyhow!("refused")))];
-        assert!(!reachable_row(&counts, false).passed);
-        let allowed = reachable_row(&counts, true);
+        assert!(!reachable_row("replica", &counts, false).passed);
+        let allowed = reachable_row("replica", &counts, true);
         assert!(allowed.passed);
         assert_eq!(allowed.details, "1 of 2; replica 2 is down (refused)");
-        assert!(!reachable_row(&vec![(1, Err(anyhow!("refused")))], true).passed);
+        assert!(!reachable_row("replica", &counts[1..], true).passed);
     }
 }

@@ -28,7 +28,8 @@ pub struct StockCopies {
     /// The stocks of each replica. They are read last, so that some replica has the newest version of each stock.
     pub replicas: Inventories,
     pub catalog: Result<Vec<StockView>, String>,
-    pub frontend: Result<Vec<StockView>, String>,
+    /// The stocks of each frontend, with its URL.
+    pub frontends: Vec<(String, Result<Vec<StockView>, String>)>,
 }
 
 /// What the events of one stock add up to. The sums have 128 bits, so that even absurd values from a faulty replica
@@ -160,7 +161,7 @@ fn newest(inventories: &Inventories) -> BTreeMap<StockName, (ReplicaId, &Invento
     newest
 }
 
-/// Checks that the replicas, the catalog and the frontend agree on every stock.
+/// Checks that the replicas, the catalog and the frontends agree on every stock.
 ///
 /// The copies cannot be read at the same instant, so a stock may be traded between two reads. `earlier` has the
 /// replicas' stocks from before all these reads. A copy passes if it equals the newest version, equals the one in
@@ -171,8 +172,8 @@ pub fn agreement(earlier: &Inventories, copies: &StockCopies) -> Row {
         let views = inventory.as_ref().map(|inventory| inventory.stocks.values().filter_map(shown).collect());
         (format!("replica {id}"), views.map_err(Clone::clone))
     });
-    let others =
-        [("the catalog".to_owned(), copies.catalog.clone()), ("the frontend".to_owned(), copies.frontend.clone())];
+    let frontends = copies.frontends.iter().map(|(url, stocks)| (format!("the frontend {url}"), stocks.clone()));
+    let others = [("the catalog".to_owned(), copies.catalog.clone())].into_iter().chain(frontends);
     let earlier = newest(earlier);
     let newest = newest(&copies.replicas);
     let mut problems = Vec::new();
@@ -201,7 +202,7 @@ pub fn agreement(earlier: &Inventories, copies: &StockCopies) -> Row {
         let unknown = unknown.map(|name| format!("{name}: {process} has it, but no replica does"));
         problems.extend(difference.or(unknown));
     }
-    let passed = format!("{} copies", copies.replicas.len() + 2);
+    let passed = format!("{} copies", copies.replicas.len() + 1 + copies.frontends.len());
     Row::of("replicas, catalog, frontend agree on stocks", &problems, passed)
 }
 
@@ -265,7 +266,7 @@ mod tests {
         StockCopies {
             replicas: vec![(1, Ok(inventory.clone())), (2, Ok(inventory))],
             catalog: Ok(vec![stock.view()]),
-            frontend: Ok(vec![stock.view()]),
+            frontends: vec![("a".into(), Ok(vec![stock.view()]))],
         }
     }
 
@@ -305,7 +306,7 @@ mod tests {
     #[test]
     fn a_removed_stock_is_audited_but_only_replicas_show_it() {
         let shown = copies(&InventoryStock { removed: true, ..stock() });
-        let copies = StockCopies { catalog: Ok(vec![]), frontend: Ok(vec![]), ..shown.clone() };
+        let copies = StockCopies { catalog: Ok(vec![]), frontends: vec![("a".into(), Ok(vec![]))], ..shown.clone() };
         assert!(failed(&copies, &events()).is_empty());
         assert_eq!(failed(&copies, &events()[..3]), [REBUILT]);
         assert_eq!(failed(&shown, &events()), ["replicas, catalog, frontend agree on stocks"]);
@@ -340,8 +341,10 @@ mod tests {
         wrong.catalog = Ok(vec![old.view()]);
         let row = agreement(&wrong.replicas, &wrong);
         assert_eq!(row.details, "BoarCo: replica 1 has 94 at version 5, the catalog has 94 at version 4");
-        wrong.frontend = Err("timeout".into());
-        assert!(agreement(&wrong.replicas, &wrong).details.contains("cannot read the stocks of the frontend: timeout"));
+        wrong.frontends.push(("b".into(), Err("timeout".into())));
+        assert!(
+            agreement(&wrong.replicas, &wrong).details.contains("cannot read the stocks of the frontend b: timeout")
+        );
         let mut replica = copies(&stock());
         replica.replicas[1].1 = Ok(Inventory::default());
         assert!(agreement(&replica.replicas, &replica).details.contains("replica 2 has none"));

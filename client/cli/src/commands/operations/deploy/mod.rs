@@ -6,6 +6,7 @@
 //! | question | subcommand | module |
 //! |---|---|---|
 //! | Which process is next, may it restart now, and is it back? | `order`, `step` | `rolling.rs` |
+//! | Which processes are missing afterwards? | `silent` | `rolling.rs` |
 //! | May this bundle replace what a host has? | `check` | `succession.rs` |
 //! | Who may reach the internal ports? | `firewall` | `firewall.rs` |
 //!
@@ -39,6 +40,9 @@ enum Question {
     /// Run a command that restarts a process, unless the quorum needs it, and wait until it is back.
     #[command(after_help = "Examples:\n  bazaar deploy step replica-2 -- systemctl restart bazaar-order-raft@2")]
     Step(rolling::StepArgs),
+    /// Warn about each process that does not respond.
+    #[command(after_help = "Examples:\n  bazaar deploy silent")]
+    Silent,
     /// Check that a bundle may replace the files of a host.
     #[command(after_help = "Examples:\n  bazaar deploy check bundles/host-1 /etc/bazaar")]
     Check {
@@ -62,7 +66,7 @@ impl DeployArgs {
     /// Whether the subcommand needs the operator's credentials, which the hosts do not have.
     pub(crate) fn purpose(&self) -> Purpose {
         match self.question {
-            Question::Order | Question::Step(_) => Purpose::Requests,
+            Question::Order | Question::Step(_) | Question::Silent => Purpose::Requests,
             Question::Check { .. } | Question::Firewall { .. } => Purpose::Files,
         }
     }
@@ -73,6 +77,7 @@ pub async fn run(context: &Context, args: DeployArgs) -> Result<()> {
     match args.question {
         Question::Order => rolling::print_order(context).await,
         Question::Step(args) => rolling::step(context, &args).await,
+        Question::Silent => rolling::warn_of_silence(context).await,
         Question::Check { bundle, installed } => succession::check(&bundle, &installed),
         Question::Firewall { replica, allow } => firewall::print(&context.cluster()?, replica, &allow),
     }

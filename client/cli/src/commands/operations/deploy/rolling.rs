@@ -13,10 +13,13 @@ use clap::Args;
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    commands::operations::status::{self, FirstFrontend, StatusReport},
+    commands::operations::status::{self, Frontends, StatusReport},
     context::Context,
     local_cluster::Name,
-    output::exit::{CliError, Exit},
+    output::{
+        exit::{CliError, Exit},
+        terminal::print_note,
+    },
 };
 
 /// How long to wait until the quorum can spare a replica. The one before it may still be catching up.
@@ -96,6 +99,12 @@ pub(super) async fn print_order(context: &Context) -> Result<()> {
     Ok(())
 }
 
+/// Warns about each process that does not respond. That is no error, because a rollout may leave out a host that is down.
+pub(super) async fn warn_of_silence(context: &Context) -> Result<()> {
+    look(context).await?.silences().for_each(|silence| print_note(&format!("warning: {silence}")));
+    Ok(())
+}
+
 /// Runs the command of `args` when the quorum can spare the process, and waits until the process is back.
 ///
 /// # Errors
@@ -131,7 +140,10 @@ fn has_returned(process: Name, before: &StatusReport, now: &StatusReport) -> boo
 }
 
 async fn look(context: &Context) -> Result<StatusReport> {
-    Ok(status::collect(context, &context.cluster()?, None, FirstFrontend::Expected, &[]).await)
+    let config = context.cluster()?;
+    // Every machine that the scripts install has a frontend.
+    let frontends = Frontends { is_first_guessed: false, ..Frontends::of(context, &config, None, &[]).await? };
+    Ok(status::collect(context, &config, None, &frontends).await)
 }
 
 /// Whether the status meets the `condition` within the `timeout`.

@@ -144,6 +144,7 @@ Each host keeps its old tokens until it is done."
   # Running processes look for new tokens and certificates every five seconds.
   sleep 6
   echo "installed hosts $*"
+  operator deploy silent
   [ -z "$package" ] || echo "if this was an upgrade, you can still install the previous package; to keep the new one," \
     "run: bazaar --config $config finalize"
   [ ${#postponed[@]} = 0 ] || echo "warning: the quorum needs replicas ${postponed[*]}, so their restart is postponed;" \

@@ -1,15 +1,24 @@
-//! The frontends in the status: those that the cluster knows, and those that the operator specifies.
+//! The frontends in the status: those that must respond, and those that the cluster knows.
+//!
+//! The cluster forgets a frontend that has shut down, so only asking it shows that it is missing.
 
+use anyhow::Result;
 use bazaar_protocol::{
     ErrorKind,
+    config::ClusterConfig,
     status::health::{Absence, FrontendReport, Overview, Process},
 };
 use bazaar_runtime::Caller;
 use serde::Serialize;
+use tokio::net::lookup_host;
 
 use crate::{
-    api::health::{absence, reason},
-    local_cluster::Name,
+    api::{
+        admin::ready,
+        health::{absence, reason, settled},
+    },
+    context::Context,
+    local_cluster::{LocalCluster, Name},
     output::exit::Failure,
 };
 
@@ -23,40 +32,90 @@ pub struct FrontendRow {
     pub report: FrontendReport,
 }
 
-/// Whether a frontend must run at the command's own URL, which is the first URL that the status asks.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum FirstFrontend {
-    /// The operator expects a frontend at this URL, so a missing frontend is a problem.
-    Expected,
-    /// The URL is only the default, and this host may have no frontend.
-    Guessed,
+/// The frontends that a command must ask.
+#[derive(Debug, Clone)]
+pub(crate) struct Frontends {
+    /// Never empty. The order gives the frontends their names.
+    pub(crate) urls: Vec<String>,
+    /// Whether the first URL is only the default, so that this host may have no frontend.
+    pub(crate) is_first_guessed: bool,
 }
 
-/// Returns one row for each frontend. `asked` has the URLs that were asked directly, each with its response to `GET
-/// /readyz`. `known` has the frontends that the replicas and the catalog report. A frontend in both lists gets one row.
+impl Frontends {
+    /// Lists all frontends of the operator's bundle or of the `local` cluster, then the command's own, and then `more`.
+    pub(crate) async fn of(
+        context: &Context,
+        config: &ClusterConfig,
+        local: Option<&LocalCluster>,
+        more: &[String],
+    ) -> Result<Self> {
+        let mut urls = match local {
+            _ if context.has_bundle => context.default_urls.clone(),
+            Some(local) => local.frontend_urls(config).await?,
+            None => Vec::new(),
+        };
+        let is_first_guessed = urls.is_empty() && context.is_default_url;
+        let own = (urls.is_empty() || !context.is_default_url).then(|| context.frontend.url());
+        for url in own.into_iter().chain(more.iter().map(String::as_str)) {
+            if !urls.iter().any(|listed| listed == url) {
+                urls.push(url.to_owned());
+            }
+        }
+        Ok(Self { urls, is_first_guessed })
+    }
+}
+
+/// A frontend that was asked directly.
+pub(super) struct Asked {
+    url: String,
+    /// What the URL resolves to. The cluster knows its frontends only by IP address.
+    addresses: Vec<String>,
+    /// Its response to `GET /readyz`.
+    response: Result<(), Failure>,
+}
+
+impl Asked {
+    pub(super) async fn ask(caller: &Caller, url: String) -> Self {
+        let (response, found) = tokio::join!(settled(|| ready(caller, &url)), lookup_host(address_of(&url)));
+        let addresses = found.into_iter().flatten().map(|address| address.to_string()).collect();
+        Self { url, addresses, response }
+    }
+
+    /// Whether this is the frontend of a `report` from the cluster.
+    pub(super) fn is(&self, report: &FrontendReport, caller: &Caller) -> bool {
+        self.addresses.contains(&report.address) || self.url == caller.url(&report.address, "")
+    }
+}
+
+fn address_of(url: &str) -> &str {
+    url.split_once("://").map_or(url, |(_, address)| address)
+}
+
+/// Returns one row for each frontend. `known` has the frontends that the replicas and the catalog report. One that was
+/// also `asked` gets a single row.
 pub(super) fn rows(
     caller: &Caller,
-    first: FirstFrontend,
-    asked: Vec<(String, Result<(), Failure>)>,
+    is_first_guessed: bool,
+    asked: Vec<Asked>,
     mut known: Vec<FrontendReport>,
     overview: &Overview,
 ) -> Vec<FrontendRow> {
     let leader = overview.ready_leader().map(|leader| leader.id);
     let mut rows = Vec::new();
-    let address_of = |url: &str| url.split_once("://").map_or(url, |(_, address)| address).to_owned();
-    let is_asked = |report: &FrontendReport| asked.iter().any(|(url, _)| address_of(url) == report.address);
+    let is_asked = |report: &FrontendReport| asked.iter().any(|frontend| frontend.is(report, caller));
     let others_work = known.iter().any(|report| report.accepts_trades && !is_asked(report));
-    for (index, (url, response)) in asked.into_iter().enumerate() {
-        let address = address_of(&url);
+    for (index, frontend) in asked.into_iter().enumerate() {
+        let position = known.iter().position(|report| frontend.is(report, caller));
+        let Asked { url, response, .. } = frontend;
         let absence = response.as_ref().err().and_then(|failure| absence(failure, false));
-        let mut report = match known.iter().position(|report| report.address == address) {
+        let mut report = match position {
             Some(position) => known.remove(position),
             // The URL works but is unknown, so it is a load balancer, or an alias of a frontend that has its own
             // row. It gets no row.
             None if response.is_ok() && others_work => continue,
             // Nothing usable runs at the guessed URL, and the frontends run on other hosts. The guess gets no row.
-            None if index == 0 && first == FirstFrontend::Guessed && absence.is_some() && !known.is_empty() => continue,
-            None => FrontendReport { address, ..FrontendReport::default() },
+            None if index == 0 && is_first_guessed && absence.is_some() && !known.is_empty() => continue,
+            None => FrontendReport { address: address_of(&url).to_owned(), ..FrontendReport::default() },
         };
         // The frontend's own response is newer than what others know of that frontend, so the response takes
         // precedence.
@@ -96,23 +155,36 @@ fn name(index: usize) -> Name {
 
 #[cfg(test)]
 mod tests {
-    use super::{FirstFrontend::*, *};
+    use super::*;
+
+    /// The name, the address and the verdict of each row. `asked` has each URL's address and whether it responds.
+    fn shown(caller: &Caller, is_first_guessed: bool, asked: &[(&str, bool)], known: &[&str]) -> Vec<String> {
+        let asked = asked.iter().map(|(address, responds)| Asked {
+            url: format!("http://{address}"),
+            addresses: vec![address.replace("name-of-", "")],
+            response: if *responds { Ok(()) } else { Err(Failure::Refused(String::new())) },
+        });
+        let known = known.iter().map(|address| FrontendReport::new(address, None)).collect();
+        let rows = rows(caller, is_first_guessed, asked.collect(), known, &Overview::new(Vec::new()));
+        rows.iter().map(|row| format!("{} {} {}", row.name, row.report.address, row.report.accepts_trades)).collect()
+    }
 
     #[test]
     fn a_host_needs_no_frontend_of_its_own() {
-        let shown = |first, response, known: &[&str]| {
-            let known = known.iter().map(|address| FrontendReport::new(address, None)).collect();
-            let rows =
-                rows(&Caller::new(), first, vec![("http://own:1".into(), response)], known, &Overview::new(Vec::new()));
-            rows.iter().map(|row| format!("{} {}", row.report.address, row.report.accepts_trades)).collect::<Vec<_>>()
-        };
-        assert_eq!(shown(Guessed, Err(Failure::Refused(String::new())), &["a:1"]), ["a:1 true"]);
-        assert_eq!(shown(Expected, Ok(()), &["a:1"]), ["a:1 true"]);
-        assert_eq!(shown(Guessed, Err(Failure::Refused(String::new())), &[]), ["own:1 false"]);
-        assert_eq!(
-            shown(Guessed, Err(Failure::Refused(String::new())), &["a:1", "own:1"]),
-            ["own:1 false", "a:1 true"]
-        );
-        assert_eq!(shown(Expected, Err(Failure::Refused(String::new())), &["a:1"]), ["own:1 false", "a:1 true"]);
+        let shown = |is_guessed, responds, known| shown(&Caller::new(), is_guessed, &[("own:1", responds)], known);
+        assert_eq!(shown(true, false, &["a:1"]), ["frontend a:1 true"]);
+        assert_eq!(shown(false, true, &["a:1"]), ["frontend a:1 true"]);
+        assert_eq!(shown(true, false, &[]), ["frontend own:1 false"]);
+        assert_eq!(shown(true, false, &["a:1", "own:1"]), ["frontend own:1 false", "frontend-2 a:1 true"]);
+        assert_eq!(shown(false, false, &["a:1"]), ["frontend own:1 false", "frontend-2 a:1 true"]);
+    }
+
+    #[test]
+    fn a_frontend_keeps_its_one_row_under_a_host_name_or_a_public_address() {
+        let caller = Caller::new().with_public_hosts([("b".to_owned(), "public".to_owned())].into());
+        let asked = [("name-of-a:1", true), ("public:1", true), ("name-of-c:1", false)];
+        let [a, b] = ["frontend a:1 true", "frontend-2 b:1 true"];
+        assert_eq!(shown(&caller, false, &asked, &["a:1", "b:1"]), [a, b, "frontend-3 name-of-c:1 false"]);
+        assert_eq!(shown(&caller, false, &asked, &["a:1", "b:1", "c:1"]), [a, b, "frontend-3 c:1 false"]);
     }
 }

@@ -15,7 +15,7 @@ use bazaar_runtime::Caller;
 use futures::future::{join_all, join4};
 use tokio::time::timeout;
 
-use super::frontends::{self, FirstFrontend, FrontendRow};
+use super::frontends::{self, Asked, FrontendRow, Frontends};
 use crate::{
     api::{
         admin::{LOOK_TIMEOUT, Replica, catalog_frontends, ready},
@@ -42,13 +42,12 @@ pub(super) struct Survey {
 }
 
 impl Survey {
-    /// Asks the replicas, the catalog, the frontend of `context`, and the frontends at the URLs in `more_frontends`.
+    /// Asks the replicas, the catalog and the frontends.
     pub(super) async fn take(
         context: &Context,
         config: &ClusterConfig,
         local: Option<&LocalCluster>,
-        first: FirstFrontend,
-        more_frontends: &[String],
+        Frontends { urls, is_first_guessed }: &Frontends,
     ) -> Self {
         let caller = context.frontend.caller();
         let processes = if let Some(local) = local { local.processes(config).await } else { Vec::new() };
@@ -58,9 +57,8 @@ impl Survey {
         let catalog_url = caller.url(&config.catalog.service, "");
         let catalog = settled(|| ready(caller, &catalog_url));
         let at_catalog = catalog_frontends(caller, &config.catalog.service);
-        let urls = std::iter::once(context.frontend.url()).chain(more_frontends.iter().map(String::as_str));
-        let ask = async |url: String| (url.clone(), settled(|| ready(caller, &url)).await);
-        let asked = join_all(urls.map(|url| ask(url.to_owned())));
+        let ask = |url| Asked::ask(caller, url);
+        let asked = join_all(urls.iter().cloned().map(ask));
         let (configured, catalog, at_catalog, mut asked) =
             join4(health::overview(&replicas), catalog, at_catalog, asked).await;
         let catalog = catalog.err().map(|failure| match absence(&failure, is_paused(Name::Catalog)) {
@@ -82,17 +80,15 @@ impl Survey {
         let is_refused = overview.reports().iter().any(|report| matches!(report.health, Err(Absence::Denied(_))));
         if is_refused && leader.is_none() {
             // If a replica that rejects our credentials leads, only the frontends can say whether trades commit.
-            let urls = known.iter().map(|frontend| caller.url(&frontend.address, ""));
-            let others = join_all(urls.filter(|url| asked.iter().all(|(known, _)| known != url)).map(ask)).await;
+            let others = known.iter().filter(|report| !asked.iter().any(|frontend| frontend.is(report, caller)));
+            let others = join_all(others.map(|report| ask(caller.url(&report.address, "")))).await;
             asked.extend(others);
         }
-        let mut frontends = frontends::rows(caller, first, asked, known, &overview);
-        if first == FirstFrontend::Guessed && is_refused {
+        let mut frontends = frontends::rows(caller, *is_first_guessed, asked, known, &overview);
+        if *is_first_guessed && is_refused {
             // The replicas rejected our credentials, so we do not know where frontends should run. Do not report a
             // frontend as stopped only because none runs at the guessed URL.
-            frontends.retain(|row| {
-                row.url != context.frontend.url() || !matches!(row.report.absence, Some(Absence::Down(_)))
-            });
+            frontends.retain(|row| row.url != urls[0] || !matches!(row.report.absence, Some(Absence::Down(_))));
         }
         for row in frontends.iter_mut().filter(|row| row.report.absence.is_some() && is_paused(row.name)) {
             row.report.absence = Some(Absence::Paused);
