@@ -1,6 +1,6 @@
 #!/bin/bash
 # Stands in for ssh, scp, sudo, apt and systemctl in machines.rs, under their names. Machine N has a network namespace,
-# and its own /etc, /var/lib and home directory in $MACHINES/N.
+# and its own /etc, /var/lib and home directory in $MACHINES/N. If that has a directory 'disk', it is the data disk.
 # shellcheck disable=SC2029,SC2046,SC2086,SC2091 # it runs command lines from unit files and from its arguments
 set -euo pipefail
 : "${MACHINES:?}"
@@ -21,6 +21,7 @@ enter() {
   cd "$MACHINE/home"
   exec $(cat "$MACHINE/enter") unshare --mount bash -euo pipefail -c "
     mount -n --bind $MACHINE/etc /etc; mount -n --bind $MACHINE/lib /var/lib; mount -n --bind $MACHINE/bin /usr/local/bin
+    [ ! -d $MACHINE/disk ] || mount -n --mkdir --bind $MACHINE/disk /var/lib/bazaar
     $*"
 }
 
@@ -43,6 +44,7 @@ start() {
   user=$(setting User)
   variables=$(setting Environment; grep -hsv '^#' $(setting EnvironmentFile) || true)
   for directory in $(setting StateDirectory); do install -d -o "$user" "/var/lib/$directory"; done
+  $(setting ExecStartPre | sed "s|^+/usr/local/share/bazaar|$UNITS|")
   {
     flock 9
     setpriv --reuid="$user" --regid="$user" --clear-groups env -iC / $variables $(setting ExecStart) &>>"$MACHINE/$unit.log" &
