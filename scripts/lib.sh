@@ -179,7 +179,7 @@ install_packages() {
       printf '#!/bin/sh\nexit 101\n' >$policy
       chmod +x $policy
     fi
-    DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "$@" >/dev/null
+    DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1 apt-get install -y -qq --no-install-recommends "$@" >/dev/null
   )
 }
 

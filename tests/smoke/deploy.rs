@@ -108,3 +108,23 @@ fn keys_and_tokens_are_excluded_from_the_image_and_the_repository() -> Result<()
     }
     Ok(())
 }
+
+#[test]
+fn every_unit_with_a_data_directory_checks_its_disk() -> Result<()> {
+    for (unit, name) in [("catalog", "catalog"), ("order-raft@", "replica-%i"), ("backup", "backups")] {
+        let text = read(&format!("deploy/systemd/bazaar-{unit}.service"))?;
+        for line in [format!("StateDirectory=bazaar/{name}"), format!("/check-disk {name}")] {
+            ensure!(text.lines().any(|found| found.ends_with(&line)), "bazaar-{unit} lacks '{line}'");
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn a_successful_backup_resets_the_start_limit_of_its_unit() -> Result<()> {
+    let text = read("deploy/systemd/bazaar-backup.service")?;
+    ensure!(
+        text.lines().any(|line| line.starts_with("ExecStartPost=") && line.ends_with("+systemctl reset-failed %n"))
+    );
+    Ok(())
+}

@@ -24,6 +24,8 @@ umask 022; chmod 755 .; mkdir tools programs links
 for tool in ssh scp sudo apt apt-get systemctl; do ln -s "$STAND_IN" tools/$tool; done
 # The user of the services may have no access to the checkout.
 mount -n --bind "$BINARIES" programs
+# The disk check looks beneath the machines' mounts, where it must not find a real installation.
+mount -n -t tmpfs none /var/lib
 ln -s "$PWD"/programs/bazaar{,-catalog,-frontend,-order-raft} links
 export PATH=$PWD/tools:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 for n in 1 2 3 4 9; do ssh 10.0.0.$n ip address add 10.0.0.$n/24 dev eth0; done
@@ -125,7 +127,8 @@ fn as_operator(commands: &str) -> Result<()> {
 fn five_commands_install_a_secure_cluster_that_survives_the_loss_of_a_machine() -> Result<()> {
     let [install, shell, update, _, trust, retire, replace, ..] = guide()?;
     ensure!(install.matches("&&").count() < 5 && !install.contains([';', '|']), "more than five commands:\n{install}");
-    let [retire, replace] = [retire, replace].map(twice);
+    let retire = twice(retire);
+    let replace_again = pasted_again(&replace);
     as_operator(&format!(
         r#"first=10.0.0.1
         {install}{shell}{ACCESS}{NOT_PERMITTED}
@@ -169,7 +172,10 @@ fn five_commands_install_a_secure_cluster_that_survives_the_loss_of_a_machine() 
         # The first machine has the catalog and the first frontend of the operator's bundle.
         ssh 10.0.0.1 'ip link set eth0 down; systemctl kill bazaar-order-raft@1 bazaar-catalog bazaar-frontend'
         bazaar buy GameStart 1
-        {replace}
+        ({replace}) 2>&1 | tee said
+        grep 'restart is postponed' said
+        exits 1 grep ^error: said
+        {replace_again}
         bazaar ready --wait-s 60
         bazaar check --records acknowledged"#
     ))
@@ -202,6 +208,96 @@ fn an_installation_spares_the_quorum_revives_no_token_and_keeps_the_backups() ->
         bundles/deploy install stock-bazaar_*.deb 1
         bazaar members replace 1
         ssh 10.0.0.1 'systemctl is-enabled bazaar-backup.timer; bazaar backup - >/dev/null'"#
+    ))
+}
+
+#[test]
+#[cfg_attr(not(feature = "root"), ignore = "needs root")]
+fn a_stopped_frontend_is_reported_by_the_status_the_check_and_a_rollout() -> Result<()> {
+    let [install, shell, ..] = guide()?;
+    as_operator(&format!(
+        r#"{install}{shell}
+        healthy
+        says 'agree on stocks *7 copies' bazaar check
+        ssh 10.0.0.3 systemctl stop bazaar-frontend
+        for flag in '' --url=https://10.0.0.2:8080; do
+          bazaar status $flag | tee said
+          grep ^Degraded said
+          grep 'frontend-3  *down .* 10.0.0.3:8080' said
+          grep '^start frontend-3' said
+          exits 1 bazaar check $flag >said
+          grep 'frontend https://10.0.0.3:8080 is down' said
+        done
+        bazaar check --allow-unreachable | grep 'NOT checked: 1 of 3 frontends'
+        says 'warning: frontend-3 at 10.0.0.3:8080 does not respond' bundles/deploy install 1
+        bundles/deploy install 3 &>said
+        exits 1 grep 'does not respond' said
+        healthy"#
+    ))
+}
+
+#[test]
+#[cfg_attr(not(feature = "root"), ignore = "needs root")]
+fn three_machines_do_not_start_without_their_disks_but_accept_a_new_one() -> Result<()> {
+    let [install, shell, ..] = guide()?;
+    let replace = twice(block("replicas.md", "ssh -t 10.0.0.2")?);
+    as_operator(&format!(
+        r#"mkdir $MACHINES/{{1,2,3}}/disk
+        {install}{shell}
+        for n in 1 2 3; do
+          ssh 10.0.0.$n systemctl kill bazaar-order-raft@$n bazaar-catalog bazaar-frontend
+          mv $MACHINES/$n/{{disk,unmounted}}
+          says "replica-$n is on a disk that is not mounted" ssh 10.0.0.$n systemctl start bazaar-order-raft@$n
+        done
+        says 'catalog is on a disk that is not mounted' ssh 10.0.0.1 systemctl start bazaar-catalog
+        exits 3 bazaar init --wait-s 0
+
+        for n in 1 2; do mv $MACHINES/$n/{{unmounted,disk}}; done
+        mkdir $MACHINES/3/disk
+        ssh 10.0.0.1 systemctl start bazaar-catalog
+        for n in 1 2 3; do ssh 10.0.0.$n systemctl start bazaar-order-raft@$n bazaar-frontend; done
+        bazaar ready --wait-s 60
+        bazaar members replace 3
+        healthy
+        {replace}
+        bazaar order 1
+
+        ssh 10.0.0.1 sh $UNITS/../debian/postrm purge
+        exits 1 grep -r 'PRIVATE KEY' $MACHINES/1/etc
+        test -e $MACHINES/1/etc/bazaar/disks/replica-1"#
+    ))
+}
+
+#[test]
+#[cfg_attr(not(feature = "root"), ignore = "needs root")]
+fn a_disk_that_is_mounted_after_the_installation_must_have_the_data_and_is_required_from_then_on() -> Result<()> {
+    let install = block("deploy.md", "enable --now bazaar-order-raft@")?;
+    as_operator(&format!(
+        r#"mkdir /etc/bazaar; cp "$UNITS"/../../config/{{cluster,stocks}}.toml /etc/bazaar
+        {install}
+        units=(bazaar-order-raft@{{1,2,3}} bazaar-catalog)
+        refuse() {{ for unit in "${{units[@]}}"; do says "$1" systemctl start $unit; exits 1 systemctl is-active $unit; done; }}
+        systemctl stop "${{units[@]}}"
+        mkdir disk
+        mount -n --bind disk /var/lib/bazaar
+        refuse 'the disk at /var/lib/bazaar hides the data'
+
+        umount -n /var/lib/bazaar
+        cp -a /var/lib/bazaar/. disk
+        mount -n --bind disk /var/lib/bazaar
+        systemctl start "${{units[@]}}"
+        bazaar ready --wait-s 60
+        bazaar buy GameStart 1
+
+        # The old copy is still beneath the mount point, and would sell that unit again.
+        systemctl stop "${{units[@]}}"
+        umount -n /var/lib/bazaar
+        refuse 'not mounted; mount it at /var/lib/bazaar'
+
+        mv /var/lib/bazaar{{,.old}}; mv disk /var/lib/bazaar; rm /etc/bazaar/disks/*
+        systemctl start "${{units[@]}}"
+        bazaar ready --wait-s 60
+        bazaar order 2"#
     ))
 }
 

@@ -66,7 +66,10 @@ case ${0##*/} in
   sudo)
     fail_on_request "$@"
     exec "${@/#\/usr\/share\/bazaar/$UNITS}" ;;
-  apt | apt-get) install_package "$@" ;;
+  apt) install_package "$@" ;;
+  apt-get)
+    [ -n "${NEEDRESTART_SUSPEND:-}" ] || { echo 'needrestart would restart all services at once' >&2; exit 1; }
+    install_package "$@" ;;
   ssh)
     while [[ $1 = -* || $1 = *=* ]]; do shift; done
     enter "$@" ;;

@@ -57,9 +57,15 @@ is_unreachable() {
 takes_backups() { as_user systemctl is-enabled --quiet bazaar-backup.timer >/dev/null 2>&1; }
 # The host itself is asked, because from here a firewall can look like a stopped process.
 is_replica_stopped() { as_user "! systemctl is-active --quiet bazaar-order-raft@$id"; }
+# Prints no error, because a restart that can be postponed has not failed.
+is_replica_needed() {
+  local code=0
+  is_replica_stopped || operator deploy step "replica-$id" 2>/dev/null || code=$?
+  [ $code = $quorum_needs_it ]
+}
 
 # Usage: restart_after COMMANDS. When the quorum can spare the replica, runs the commands as root, restarts the replica
-# if it needs that, and waits until it is back. Returns $quorum_needs_it if nothing was run.
+# if it needs that, and waits until it is back.
 restart_after() {
   local flag=''
   if is_replica_stopped; then flag=--stops-nothing; fi
@@ -100,8 +106,10 @@ install_host() {
     as_root "$stage/host-$id/install"
     if as_user test ! -e $marker; then
       operator deploy step "replica-$id" --stops-nothing
+    elif is_replica_needed; then
+      postponed+=("$id")
     else
-      restart_after true || { [ $? = $quorum_needs_it ] || exit; postponed+=("$id"); }
+      restart_after true
     fi
   fi
   as_user rm -rf $stage

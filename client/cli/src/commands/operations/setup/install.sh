@@ -21,6 +21,8 @@ fi
 package=${1:+$(realpath "$1")}
 CDPATH='' cd "$(dirname "$0")"
 umask 022
+# Otherwise needrestart can restart services after apt-get, without asking the quorum.
+export NEEDRESTART_SUSPEND=1
 
 if [ -n "$package" ]; then
   apt-get install --yes --allow-downgrades --option Dpkg::Options::=--force-confold "$package"
