@@ -13,6 +13,7 @@ mod deploy;
 mod disks;
 mod formats;
 mod guides;
+mod journal;
 mod readme;
 mod scripts;
 mod security;

@@ -61,9 +61,6 @@ pub struct Context {
     pub is_default_url: bool,
     /// Whether the command connects through the operator's bundle of `bazaar setup`.
     pub has_bundle: bool,
-    /// The frontends according to the configuration, whatever `--url` says. With the operator's bundle, there is one on
-    /// the host of each replica.
-    pub default_urls: Vec<String>,
     config: PathBuf,
     args: GlobalArgs,
 }
@@ -124,8 +121,7 @@ impl Context {
             None => Frontend::any_of(access, &default_urls)?,
         };
         let is_default_url = frontend.urls() == default_urls;
-        let printer = Printer::new(output, color.wanted());
-        Ok(Self { frontend, printer, is_default_url, has_bundle, default_urls, config, args })
+        Ok(Self { frontend, printer: Printer::new(output, color.wanted()), is_default_url, has_bundle, config, args })
     }
 
     /// Returns a copy of this context with its certificates and token loaded, so that it can send requests. They come

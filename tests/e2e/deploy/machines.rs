@@ -228,6 +228,8 @@ fn a_stopped_frontend_is_reported_by_the_status_the_check_and_a_rollout() -> Res
           exits 1 bazaar check $flag >said
           grep 'frontend https://10.0.0.3:8080 is down' said
         done
+        own=$PWD/bundles/operator/certs/operator
+        says 'frontend-3  *down' ssh 10.0.0.1 bazaar status --certificate $own.pem --certificate-key $own.key
         bazaar check --allow-unreachable | grep 'NOT checked: 1 of 3 frontends'
         says 'warning: frontend-3 at 10.0.0.3:8080 does not respond' bundles/deploy install 1
         bundles/deploy install 3 &>said

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use bazaar_harness::{
     Cluster, Name,
     ports::Ports,
@@ -34,7 +34,9 @@ async fn prometheus_reads_every_process_with_the_certificate_of_the_monitor() ->
         // Quoted differently, so that a later step cannot replace it again.
         guide = adapt(guide, &[(&format!("\"127.0.0.1:{port}\""), &format!("'{address}'"))])?;
     }
-    fs::write(directory.join("prometheus.yml"), format!("global: {{ scrape_interval: 1s }}\n{guide}"))?;
+    // Grafana's rates cover a minute by default, and need several samples in it.
+    ensure!(guide.matches("scrape_interval: 15s").count() == 3, "a job has Prometheus's default interval of a minute");
+    fs::write(directory.join("prometheus.yml"), guide.replace("scrape_interval: 15s", "scrape_interval: 1s"))?;
 
     let ports = Ports::take()?;
     let address = format!("127.0.0.1:{}", ports.get(0));

@@ -66,9 +66,5 @@ fn report_failure() -> bool {
 pub fn print_error(error: &anyhow::Error) {
     let text = format!("{error:#}");
     let line = format!("error: {}\n", text.trim().replace('\n', " "));
-    let is_queued = LOGS.push_last(&line);
-    if !is_queued {
-        // If this fails too, there is nowhere else to report it.
-        let _ = std::io::stderr().write_all(line.as_bytes());
-    }
+    LOGS.push_last(&line);
 }

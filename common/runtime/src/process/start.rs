@@ -146,7 +146,7 @@ impl CommonArgs {
     /// The layer that formats log lines and queues them for the writer thread.
     fn log_layer(&self) -> Box<dyn Layer<Registry> + Send + Sync> {
         let logs = tracing_subscriber::fmt::layer()
-            .with_writer(|| &LOGS)
+            .with_writer(&LOGS)
             // Do not let the logger report its own errors. It would write them directly to stderr, which can block.
             .log_internal_errors(false)
             .with_ansi(std::io::stderr().is_terminal() && AutoStream::choice(&std::io::stderr()) != ColorChoice::Never);

@@ -7,12 +7,17 @@
 use std::{
     backtrace::{Backtrace, BacktraceStatus},
     collections::VecDeque,
+    fs::File,
     io::{self, Write},
+    os::{fd::AsFd, unix::fs::MetadataExt},
     panic::PanicHookInfo,
-    sync::{Condvar, Mutex, MutexGuard, PoisonError},
+    sync::{Condvar, LazyLock, Mutex, MutexGuard, PoisonError},
     thread,
     time::Duration,
 };
+
+use tracing::{Level, Metadata};
+use tracing_subscriber::fmt::MakeWriter;
 
 use crate::telemetry::metrics::DROPPED_LOG_LINES;
 
@@ -24,6 +29,13 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
 pub(crate) static LOGS: Logs = Logs::new();
+
+/// Whether stderr is systemd's journal. The variable alone does not say so, because a child process inherits it even if
+/// its stderr is redirected.
+static IS_JOURNAL: LazyLock<bool> = LazyLock::new(|| {
+    let stderr = io::stderr().as_fd().try_clone_to_owned().and_then(|stderr| File::from(stderr).metadata());
+    stderr.is_ok_and(|stderr| std::env::var("JOURNAL_STREAM") == Ok(format!("{}:{}", stderr.dev(), stderr.ino())))
+});
 
 /// The queue between the threads that log and the thread that writes to stderr.
 #[derive(Debug)]
@@ -57,13 +69,16 @@ impl Logs {
         Ok(())
     }
 
-    /// Queues the last line of a process, even if the queue is full. Returns `false` if there is no writer thread.
-    pub(crate) fn push_last(&self, line: &str) -> bool {
+    /// Queues the error that ends a process, even if the queue is full. Without a writer thread, writes it directly.
+    pub(crate) fn push_last(&self, line: &str) {
+        let line = with_priority(line.as_bytes(), Level::ERROR);
         let is_started = self.queue().is_started;
         if is_started {
-            self.push(line.as_bytes(), usize::MAX);
+            self.push(line, usize::MAX);
+        } else {
+            // If this fails too, there is nowhere else to report it.
+            let _ = io::stderr().write_all(&line);
         }
-        is_started
     }
 
     /// Waits until all lines are written, with a timeout.
@@ -77,7 +92,7 @@ impl Logs {
     }
 
     /// Queues a line. If the queue would then exceed `bytes_max`, drops and counts the line instead.
-    fn push(&self, line: &[u8], bytes_max: usize) {
+    fn push(&self, line: Vec<u8>, bytes_max: usize) {
         let mut queue = self.queue();
         if line.len() > bytes_max.saturating_sub(queue.bytes) {
             queue.dropped += 1;
@@ -86,7 +101,7 @@ impl Logs {
             return;
         }
         queue.bytes += line.len();
-        queue.lines.push_back(line.to_vec());
+        queue.lines.push_back(line);
         self.changed.notify_all();
     }
 
@@ -127,11 +142,43 @@ impl Logs {
     }
 }
 
-/// Each call writes one line.
-impl Write for &Logs {
+/// Prefixes each line of `text` with its syslog priority, if it goes to the journal. The journal strips the prefix, and
+/// `journalctl --priority` filters by it.
+fn with_priority(text: &[u8], level: Level) -> Vec<u8> {
+    if !*IS_JOURNAL {
+        return text.to_vec();
+    }
+    let prefix: &[u8] = match level {
+        Level::ERROR => b"<3>",
+        Level::WARN => b"<4>",
+        Level::INFO => b"<6>",
+        _ => b"<7>",
+    };
+    text.split_inclusive(|byte| *byte == b'\n').flat_map(|line| [prefix, line]).flatten().copied().collect()
+}
+
+/// Queues log lines of one level. Each call writes one line.
+pub(crate) struct LineWriter<'a> {
+    logs: &'a Logs,
+    level: Level,
+}
+
+impl<'a> MakeWriter<'a> for &Logs {
+    type Writer = LineWriter<'a>;
+
+    fn make_writer(&'a self) -> LineWriter<'a> {
+        LineWriter { logs: self, level: Level::INFO }
+    }
+
+    fn make_writer_for(&'a self, metadata: &Metadata<'_>) -> LineWriter<'a> {
+        LineWriter { logs: self, level: *metadata.level() }
+    }
+}
+
+impl Write for LineWriter<'_> {
     /// Queues `line`, or drops it if the queue is full. Reports success in both cases, so that logging never fails.
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        self.push(line, QUEUE_BYTES_MAX);
+        self.logs.push(with_priority(line, self.level), QUEUE_BYTES_MAX);
         Ok(line.len())
     }
 
@@ -214,10 +261,10 @@ mod tests {
         let (logs, results, lines) = started();
         let line = vec![b'x'; QUEUE_BYTES_MAX / 4];
         for _ in 0..6 {
-            assert_eq!((&*logs).write(&line).unwrap(), line.len());
+            assert_eq!((&*logs).make_writer().write(&line).unwrap(), line.len());
         }
         assert_eq!(logs.queue().dropped, 2);
-        logs.push(b"the last one", usize::MAX);
+        logs.push(b"the last one".to_vec(), usize::MAX);
         for _ in 0..5 {
             results.send(Ok(usize::MAX)).unwrap();
         }
@@ -233,7 +280,7 @@ mod tests {
             results.send(result).unwrap();
         }
         for line in ["first\n", "second\n", "third\n", "fourth\n"] {
-            (&*logs).write_all(line.as_bytes()).unwrap();
+            (&*logs).make_writer().write_all(line.as_bytes()).unwrap();
         }
         results.send(Ok(usize::MAX)).unwrap();
         results.send(Ok(usize::MAX)).unwrap();

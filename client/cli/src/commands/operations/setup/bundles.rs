@@ -42,6 +42,8 @@ pub(super) const TOKENS: &str = "tokens.toml";
 /// Has one line for each version of the operator's files, oldest first. A host keeps the list with which it was installed.
 /// If its last line is missing from a copy of the bundles, that copy is out of date, and could revive a revoked token.
 pub(crate) const REVISIONS: &str = "revisions";
+/// The listen addresses of a host. Only a host that was installed from a bundle has this file.
+pub(crate) const LISTEN_ENVIRONMENT: &str = "listen.environment";
 pub(super) const STOCKS: &str = "stocks.toml";
 
 /// The directory of files that is to be installed on one host.
@@ -187,7 +189,7 @@ impl Materials {
             copy(CONFIG)?,
             copy(TOKENS)?,
             copy(&format!("certs/{CA}"))?,
-            NewFile::public(dir.join("listen.environment"), named + &self.listen_environment(replica, wildcard(names))),
+            NewFile::public(dir.join(LISTEN_ENVIRONMENT), named + &self.listen_environment(replica, wildcard(names))),
             NewFile::script(dir.join("install"), self.install_script(replica, has_catalog)),
         ];
         files.extend(self.credentials(dir, Identity::Replica(replica.id), &names)?);

@@ -33,7 +33,7 @@ use bazaar_shop::KeyScope;
 use clap::Args;
 use serde::Serialize;
 
-pub(super) use self::bundles::REVISIONS;
+pub(super) use self::bundles::{LISTEN_ENVIRONMENT, REVISIONS};
 use self::{
     bundles::{Bundle, CONFIG, DEPLOY, Materials, OPERATOR, STOCKS, TOKENS},
     hosts::{Host, parse_network},

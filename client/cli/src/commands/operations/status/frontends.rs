@@ -4,7 +4,7 @@
 
 use anyhow::Result;
 use bazaar_protocol::{
-    ErrorKind,
+    Address, ErrorKind,
     config::ClusterConfig,
     status::health::{Absence, FrontendReport, Overview, Process},
 };
@@ -17,6 +17,7 @@ use crate::{
         admin::ready,
         health::{absence, reason, settled},
     },
+    commands::operations::setup::LISTEN_ENVIRONMENT,
     context::Context,
     local_cluster::{LocalCluster, Name},
     output::exit::Failure,
@@ -42,15 +43,18 @@ pub(crate) struct Frontends {
 }
 
 impl Frontends {
-    /// Lists all frontends of the operator's bundle or of the `local` cluster, then the command's own, and then `more`.
+    /// Lists all frontends of a cluster from `bazaar setup` or of the `local` one, then the command's own, and then `more`.
     pub(crate) async fn of(
         context: &Context,
         config: &ClusterConfig,
         local: Option<&LocalCluster>,
         more: &[String],
     ) -> Result<Self> {
+        // The bundles give each replica's host a frontend. The command may run with the operator's, or on such a host.
+        let is_from_setup = context.has_bundle || context.config_path().with_file_name(LISTEN_ENVIRONMENT).exists();
+        let url_on = |host| context.frontend.caller().url(Address::new(host, config.frontend.public.port()), "");
         let mut urls = match local {
-            _ if context.has_bundle => context.default_urls.clone(),
+            _ if is_from_setup => config.replicas.iter().map(|replica| url_on(replica.service.host())).collect(),
             Some(local) => local.frontend_urls(config).await?,
             None => Vec::new(),
         };
@@ -101,10 +105,14 @@ pub(super) fn rows(
     overview: &Overview,
 ) -> Vec<FrontendRow> {
     let leader = overview.ready_leader().map(|leader| leader.id);
-    let mut rows = Vec::new();
+    let mut rows: Vec<FrontendRow> = Vec::new();
     let is_asked = |report: &FrontendReport| asked.iter().any(|frontend| frontend.is(report, caller));
     let others_work = known.iter().any(|report| report.accepts_trades && !is_asked(report));
     for (index, frontend) in asked.into_iter().enumerate() {
+        // Another name of the same frontend, such as `localhost`, needs no row of its own.
+        if frontend.response.is_ok() && rows.iter().any(|row| frontend.is(&row.report, caller)) {
+            continue;
+        }
         let position = known.iter().position(|report| frontend.is(report, caller));
         let Asked { url, response, .. } = frontend;
         let absence = response.as_ref().err().and_then(|failure| absence(failure, false));
@@ -186,5 +194,6 @@ mod tests {
         let [a, b] = ["frontend a:1 true", "frontend-2 b:1 true"];
         assert_eq!(shown(&caller, false, &asked, &["a:1", "b:1"]), [a, b, "frontend-3 name-of-c:1 false"]);
         assert_eq!(shown(&caller, false, &asked, &["a:1", "b:1", "c:1"]), [a, b, "frontend-3 c:1 false"]);
+        assert_eq!(shown(&caller, false, &[("a:1", true), ("name-of-a:1", true)], &["a:1"]), [a]);
     }
 }
