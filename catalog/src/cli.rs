@@ -11,7 +11,7 @@ use bazaar_runtime::{
         start::{main_with, read_config_file},
     },
     security::tls::Identity,
-    storage::data_dir::DataDir,
+    storage::{anchor, data_dir::DataDir},
 };
 use clap::Parser;
 use tokio_util::sync::CancellationToken;
@@ -37,6 +37,7 @@ struct Args {
 
 /// Runs `bazaar-catalog` with the process's arguments.
 pub fn main() -> ExitCode {
+    anchor::leave_after_restart();
     let args: Args = output::arguments();
     let common = args.common.clone();
     main_with(&common, NonZeroUsize::MIN, |shutdown| start(args, shutdown))
@@ -57,5 +58,6 @@ async fn start(args: Args, shutdown: CancellationToken) -> Result<()> {
         return check(Identity::Catalog, &config, &[("service", service)]);
     }
     let listener = bind(&service, "the catalog", &config).await?;
+    let data = anchor::enter(&data)?;
     crate::run(listener, Arc::new(config), Options { data, stocks }, shutdown).await
 }

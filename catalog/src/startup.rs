@@ -5,8 +5,8 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 use anyhow::{Context, Result};
 use bazaar_protocol::config::ClusterConfig;
 use bazaar_runtime::{
-    Auth, Clock, HttpLimits, Tls, link::replicas::Replicas, offload, process::start::Replaced, security::tls::Identity,
-    serve, storage::data_dir::DataDir,
+    Auth, Clock, HttpLimits, Shown, Tls, link::replicas::Replicas, offload, process::start::Replaced,
+    security::tls::Identity, serve, storage::data_dir::DataDir,
 };
 use bazaar_shop::Listing;
 use tokio::{net::TcpListener, sync::mpsc};
@@ -54,7 +54,7 @@ pub async fn run(
     let (cluster, copy) = stored.unzip();
     let clock = Clock::start();
     let mirror = Mirror::new(config.leases, copy.unwrap_or_default(), clock.now());
-    tracing::info!(applied = mirror.applied(), stocks = mirror.stock_count(), data = %data.path().display(), "catalog starting");
+    tracing::info!(applied = mirror.applied(), stocks = mirror.stock_count(), data = %data.path().shown(), "catalog starting");
     // A child token, so that a failure stops the catalog's tasks but not the caller's other tasks.
     let shutdown = shutdown.child_token();
     let (fatal, mut failure) = mpsc::channel(1);

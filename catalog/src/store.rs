@@ -13,6 +13,7 @@ use std::{
 use anyhow::{Result, anyhow};
 use bazaar_protocol::ClusterId;
 use bazaar_runtime::{
+    Shown,
     process::open_files,
     storage::disk::{INFO_LOG_BYTES_MAX, INFO_LOGS_KEPT, TABLE_FORMAT},
 };
@@ -42,7 +43,7 @@ const HINT: &str = "upgrade the catalog if a newer release has used it; otherwis
 
 /// The error for a failed access to the database in `path`. `action` is the verb for the message, such as "read".
 pub(crate) fn failed(action: &str, path: &Path, cause: impl Display) -> anyhow::Error {
-    anyhow!("cannot {action} the catalog's data in {}: {cause}; {HINT}", path.display())
+    anyhow!("cannot {action} the catalog's data in {}: {cause}; {HINT}", path.shown())
 }
 
 /// Where the catalog keeps its copy of the stocks across restarts.

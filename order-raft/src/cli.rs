@@ -12,7 +12,7 @@ use bazaar_runtime::{
         start::{exit_code, main_with},
     },
     security::tls::Identity,
-    storage::data_dir::DataDir,
+    storage::{anchor, data_dir::DataDir},
 };
 use clap::Parser;
 
@@ -103,6 +103,7 @@ pub fn main() -> ExitCode {
     if let Ok(job) = Job::try_parse() {
         return exit_code(job.run());
     }
+    anchor::leave_after_restart();
     let args: Args = output::arguments();
     let common = args.common.clone();
     main_with(&common, NonZeroUsize::MIN, async |shutdown| {
@@ -129,6 +130,7 @@ pub fn main() -> ExitCode {
             peers: bind(&peers, &format!("replica {id}'s peer listener"), &config).await?,
             admin: bind(&admin, &format!("replica {id}'s admin listener"), &config).await?,
         };
+        let data = anchor::enter(&data)?;
         run(listeners, Arc::new(config), Options { id, data, bootstrap: args.bootstrap, common: args.common }, shutdown)
             .await
     })

@@ -70,5 +70,6 @@ pub use crate::{
         supervise::ended_early,
     },
     security::{args::SecurityArgs, auth::Auth, tls::Tls},
+    storage::anchor::Shown,
     telemetry::request_context::{RequestContext, RequestId},
 };

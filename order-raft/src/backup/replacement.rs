@@ -11,7 +11,7 @@ use bazaar_protocol::{
     config::{ClusterConfig, ReplicaConfig},
 };
 use bazaar_runtime::{
-    Caller, backup::read_archive, http::blocking, offload, storage::files::rename_durably,
+    Caller, Shown, backup::read_archive, http::blocking, offload, storage::files::rename_durably,
     telemetry::process::require_space,
 };
 use futures::{StreamExt, stream::FuturesUnordered};
@@ -138,7 +138,7 @@ pub(crate) async fn discard(data: &Path) -> Result<()> {
         .filter(|directory| directory.exists())
     {
         let removed = tokio::fs::remove_dir_all(&directory).await;
-        removed.with_context(|| format!("cannot delete {}", directory.display()))?;
+        removed.with_context(|| format!("cannot delete {}", directory.shown()))?;
     }
     Ok(())
 }
@@ -170,7 +170,7 @@ async fn receive(response: reqwest::Response, data: &Path, request: &StateReques
 fn unpack(archive: impl Read, data: &Path, request: &StateRequest) -> Result<()> {
     let _draft = DRAFT.blocking_lock();
     let draft = SnapshotDir { path: data.join(DRAFT_DIRECTORY) };
-    fs::create_dir(&draft.path).with_context(|| format!("cannot create {}", draft.path.display()))?;
+    fs::create_dir(&draft.path).with_context(|| format!("cannot create {}", draft.path.shown()))?;
     let manifest = read_archive(archive, |file| draft.create(file))?.manifest;
     ensure!(manifest.cluster_id == request.cluster_id, "it belongs to cluster {}", manifest.cluster_id);
     ensure!(manifest.index >= request.through, "its state ends at log index {}", manifest.index);

@@ -18,9 +18,12 @@ use bazaar_protocol::{
     ApiError, ClusterId, ErrorKind, ReplicaId,
     api::restore::{RestorePlan, RestoreView, SetAside, SwitchRequest, Switched},
 };
-use bazaar_runtime::storage::{
-    data_dir::{DataDir, write_durably},
-    disk::is_mount_point,
+use bazaar_runtime::{
+    Shown,
+    storage::{
+        data_dir::{DataDir, write_durably},
+        disk::is_mount_point,
+    },
 };
 use futures::executor::block_on;
 use serde::{Deserialize, Serialize};
@@ -112,7 +115,7 @@ pub(crate) fn check_movable(data: &Path) -> Result<()> {
         ensure!(
             !is_stuck,
             "{} is a mount point, and cannot be set aside; mount the whole data directory instead",
-            path.display()
+            path.shown()
         );
     }
     Ok(())
@@ -145,7 +148,7 @@ pub(crate) fn finish(data: &Path, id: ReplicaId) -> Result<()> {
     let file = data.join(PENDING_FILE);
     let mut pending: Pending = match fs::read(&file) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return upload::discard_draft(data),
-        read => serde_json::from_slice(&read?).with_context(|| format!("{} is corrupt", file.display()))?,
+        read => serde_json::from_slice(&read?).with_context(|| format!("{} is corrupt", file.shown()))?,
     };
     let has_upload = |plan: &RestorePlan| upload::stored(data).is_some_and(|upload| plan.names(id, &upload));
     if !pending.is_set_aside {
@@ -171,14 +174,14 @@ pub(crate) fn finish(data: &Path, id: ReplicaId) -> Result<()> {
     let restored = plan.as_ref().map(|plan| install(data, id, plan)).transpose()?;
     let directory = data.join(directory);
     let set_aside = from.map(|cluster_id| {
-        tracing::warn!("the data of cluster {cluster_id} is now in {}", directory.display());
+        tracing::warn!("the data of cluster {cluster_id} is now in {}", directory.shown());
         let counted = restored
             .as_ref()
             .filter(|_| counts <= COUNTS_MAX)
             .map(|db| count_orders(&directory, db, &data.join(SCRATCH_DIRECTORY)));
         // Corrupt data is a common reason for a restore, so this must not fail the switch.
         let orders = counted.and_then(|it| it.inspect_err(|error| tracing::warn!("cannot count it: {error:#}")).ok());
-        SetAside { cluster_id, directory: directory.display().to_string(), orders }
+        SetAside { cluster_id, directory: directory.shown(), orders }
     });
     save(&data.join(SWITCHED_FILE), &Switched { plan, set_aside })?;
     upload::discard(data)?;
@@ -194,7 +197,7 @@ fn set_aside(data: &Path, pending: &Pending) -> Result<()> {
     let target = DataDir::open(&data.join(&pending.directory), DATA_KIND, DATA_FORMAT)?;
     for from in files_of_the_cluster(data).filter(|path| path.symlink_metadata().is_ok()) {
         let to = target.path().join(from.file_name().expect("it is inside the data directory"));
-        fs::rename(&from, &to).with_context(|| format!("cannot rename {} to {}", from.display(), to.display()))?;
+        fs::rename(&from, &to).with_context(|| format!("cannot rename {} to {}", from.shown(), to.shown()))?;
     }
     Ok([target.path(), data].into_iter().try_for_each(|changed| File::open(changed)?.sync_all())?)
 }
@@ -205,7 +208,7 @@ fn install(data: &Path, id: ReplicaId, plan: &RestorePlan) -> Result<StateDb> {
     let generation = Generations::open(data)?.current()?;
     if !generation.exists() {
         let uploaded = upload::state(data);
-        fs::rename(&uploaded, &generation).with_context(|| format!("cannot move {}", uploaded.display()))?;
+        fs::rename(&uploaded, &generation).with_context(|| format!("cannot move {}", uploaded.shown()))?;
     }
     File::open(generation.parent().expect("it is inside the data directory"))?.sync_all()?;
     let db = StateDb::open(&generation, Faults::new(None))?;
@@ -228,13 +231,13 @@ fn install(data: &Path, id: ReplicaId, plan: &RestorePlan) -> Result<StateDb> {
 }
 
 fn save(file: &Path, record: &impl Serialize) -> Result<()> {
-    write_durably(file, &serde_json::to_vec_pretty(record)?).with_context(|| format!("cannot write {}", file.display()))
+    write_durably(file, &serde_json::to_vec_pretty(record)?).with_context(|| format!("cannot write {}", file.shown()))
 }
 
 /// Deletes a `file` of the directory `data`, if it exists.
 fn remove_durably(data: &Path, file: &Path) -> Result<()> {
     if file.exists() {
-        fs::remove_file(file).with_context(|| format!("cannot delete {}", file.display()))?;
+        fs::remove_file(file).with_context(|| format!("cannot delete {}", file.shown()))?;
     }
     Ok(File::open(data)?.sync_all()?)
 }

@@ -11,6 +11,7 @@ use std::{
 use anyhow::{Context, Result};
 use bazaar_protocol::api::restore::Upload;
 use bazaar_runtime::{
+    Shown,
     backup::Reader,
     storage::{
         data_dir::write_durably,
@@ -59,7 +60,7 @@ pub(crate) fn receive(data: &Path, backup: Reader<impl Read>) -> Result<()> {
 
 fn unpack(draft: &Path, backup: Reader<impl Read>) -> Result<()> {
     let state = SnapshotDir { path: draft.join(STATE_DIRECTORY) };
-    fs::create_dir_all(&state.path).with_context(|| format!("cannot create {}", state.path.display()))?;
+    fs::create_dir_all(&state.path).with_context(|| format!("cannot create {}", state.path.shown()))?;
     let bytes = backup.manifest().bytes();
     require_room(draft, bytes, bytes)?;
     let upload = Upload { backup: backup.id().to_owned(), incarnation: new_incarnation() };

@@ -19,7 +19,7 @@ use bazaar_protocol::{
     config::ReplicaConfig,
 };
 use bazaar_runtime::{
-    ApiFailure, Auth, CommonArgs, Json, JsonResponse, Query, Tls,
+    ApiFailure, Auth, CommonArgs, Json, JsonResponse, Query, Shown, Tls,
     backup::Reader,
     http::blocking,
     offload,
@@ -187,7 +187,7 @@ async fn warn_while_unused(upload: PathBuf) {
     let text = format!(
         "a restore is not finished; if it was interrupted, run the same command again; if this replica no longer needs the \
          backup, delete {}",
-        upload.display()
+        upload.shown()
     );
     while tokio::fs::try_exists(&upload).await.unwrap_or(true) {
         warnings::set(Topic::Backup, "upload", Some(text.clone()));

@@ -4,7 +4,7 @@ use std::{fs, path::Path};
 
 use anyhow::{Context, Result, bail, ensure};
 use bazaar_protocol::{ClusterId, ReplicaId, api::BootstrapPlan};
-use bazaar_runtime::storage::data_dir::write_durably;
+use bazaar_runtime::{Shown, storage::data_dir::write_durably};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -54,7 +54,7 @@ impl Identity {
         let identity = match fs::read(&file) {
             Ok(bytes) => {
                 let found: Self = serde_json::from_slice(&bytes)
-                    .map_err(|error| Fault::corrupt(format!("{} is corrupt: {error}", file.display())))?;
+                    .map_err(|error| Fault::corrupt(format!("{} is corrupt: {error}", file.shown())))?;
                 if let Err(mismatch) = found.check(data, replica_id, bootstrap) {
                     // Either the operator passed the wrong directory, or a flipped bit makes the file name another
                     // replica or cluster. The log has a second copy, which tells them apart. Only corruption may
@@ -64,7 +64,7 @@ impl Identity {
                     });
                     ensure!(
                         is_confirmed,
-                        Fault::corrupt(format!("{} does not identify the Raft log's owner", file.display()))
+                        Fault::corrupt(format!("{} does not identify the Raft log's owner", file.shown()))
                     );
                     return Err(mismatch);
                 }
@@ -74,18 +74,18 @@ impl Identity {
                 if found.cluster_id.is_none() && data.join(LOG_DIRECTORY).exists() {
                     bail!(Fault::corrupt(format!(
                         "{} has no cluster id, but the replica has a Raft log",
-                        file.display()
+                        file.shown()
                     )));
                 }
                 let starts = found.starts.checked_add(1);
                 let starts = starts
-                    .ok_or_else(|| Fault::corrupt(format!("{} is corrupt: implausible start count", file.display())))?;
+                    .ok_or_else(|| Fault::corrupt(format!("{} is corrupt: implausible start count", file.shown())))?;
                 Self { starts, ..found }
             }
             // The directory has a log, a sync mark or a state, which are all created after the identity file. So that
             // file was lost. Report corruption, because a new identity would not match the log.
             Err(error) if error.kind() == std::io::ErrorKind::NotFound && has_run => {
-                bail!(Fault::corrupt(format!("{} is missing, but the replica has other files", file.display())))
+                bail!(Fault::corrupt(format!("{} is missing, but the replica has other files", file.shown())))
             }
             // A first start looks the same as a replaced disk. Only `--bootstrap` guarantees that this replica has
             // never voted; without it, the replica takes an id that no cluster knows (ADR 0008).
@@ -114,7 +114,7 @@ impl Identity {
 
     /// Checks that this identity, read from the directory `data`, matches `--id` and `--bootstrap`.
     fn check(&self, data: &Path, replica_id: ReplicaId, bootstrap: Option<&ClusterId>) -> Result<()> {
-        let data = data.display();
+        let data = data.shown();
         if self.replica_id != replica_id {
             bail!(
                 "{data} is the data directory of replica {}, not of replica {replica_id}; check --id and --data",
@@ -176,7 +176,7 @@ impl Identity {
     fn save(&self, data: &Path) -> Result<()> {
         let file = data.join(IDENTITY_FILE);
         let text = serde_json::to_vec_pretty(self).expect("an identity is plain JSON");
-        write_durably(&file, &text).with_context(|| format!("cannot write {}", file.display()))
+        write_durably(&file, &text).with_context(|| format!("cannot write {}", file.shown()))
     }
 }
 

@@ -19,7 +19,10 @@ use std::{
 };
 
 use anyhow::{Context, Result};
-use bazaar_runtime::storage::data_dir::{has_marker, write_durably};
+use bazaar_runtime::{
+    Shown,
+    storage::data_dir::{has_marker, write_durably},
+};
 use serde::{Deserialize, Serialize};
 
 use super::fault::{Fault, FaultKind};
@@ -108,7 +111,7 @@ pub(crate) fn recorded_fault(data: &Path, part: Part) -> Result<Option<Fault>> {
         match fs::read(&file) {
             Ok(message) => return Ok(Some(Fault::new(kind, String::from_utf8_lossy(&message)))),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => return Err(error).with_context(|| format!("cannot read {}", file.display())),
+            Err(error) => return Err(error).with_context(|| format!("cannot read {}", file.shown())),
         }
     }
     Ok(None)
@@ -126,7 +129,7 @@ pub(crate) fn free_copy_directory(data: &Path) -> Result<PathBuf> {
         format!(
             "it has already been repaired {REPAIRS_MAX} times; check the disk, then remove the corrupt-* directories from {} to \
              allow another repair",
-            data.display()
+            data.shown()
         )
     })
 }

@@ -20,7 +20,7 @@ use bazaar_protocol::{
         raft_view::{BriefEvent, RecordedLog},
     },
 };
-use bazaar_runtime::{http::json_line, storage::data_dir::write_durably};
+use bazaar_runtime::{Shown, http::json_line, storage::data_dir::write_durably};
 use parking_lot::Mutex;
 
 use crate::raft::{data_dir::EVENTS_FILE, status::ReplicaStatus};
@@ -59,7 +59,7 @@ impl Events {
     pub fn open(data: &Path) -> Self {
         let path = data.join(EVENTS_FILE);
         let ring = read(&path).unwrap_or_else(|error| {
-            tracing::warn!(%error, path = %path.display(), "cannot read events from earlier runs");
+            tracing::warn!(%error, path = %path.shown(), "cannot read events from earlier runs");
             VecDeque::new()
         });
         let file = EventFile { path, newest: ring.clone(), open: None };
@@ -162,7 +162,7 @@ impl EventFile {
     fn run(mut self, unwritten: &Receiver<RaftEvent>, _writing: Sender<()>) {
         while let Ok(event) = unwritten.recv() {
             if let Err(error) = self.write(event) {
-                tracing::warn!(%error, path = %self.path.display(), "cannot write an event");
+                tracing::warn!(%error, path = %self.path.shown(), "cannot write an event");
             }
         }
     }

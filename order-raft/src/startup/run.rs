@@ -12,7 +12,7 @@ use bazaar_protocol::{
     status::events::{EventDetails, TRANSFER_TO_STOP},
 };
 use bazaar_runtime::{
-    Auth, CommonArgs, HttpLimits, Tls, offload, process::start::restart_now,
+    Auth, CommonArgs, HttpLimits, Shown, Tls, offload, process::start::restart_now,
     security::tls::Identity as ProcessIdentity, serve, storage::data_dir::DataDir, telemetry::metrics::DATA,
 };
 use tokio_util::sync::CancellationToken;
@@ -60,7 +60,7 @@ pub async fn run(
     let data = lock_directory(&options.data)?;
     let path = data.path().to_owned();
     let id = options.id;
-    tracing::info!(id, data = %path.display(), "replica starting");
+    tracing::info!(id, data = %path.shown(), "replica starting");
     offload(move || switch::finish(&path, id)).await.context("cannot finish the restore")?;
     // The restart after a switch keeps the arguments, but `--bootstrap` was meant for the cluster before it.
     if switch::has_happened(data.path()) {
@@ -163,7 +163,7 @@ async fn run_until(
 /// holds nothing that the replica must remember.
 fn lock_directory(data: &Path) -> Result<DataDir> {
     if has_lost_marker(data) {
-        tracing::warn!("the BAZAAR file in {} is corrupt or missing; recreating it", data.display());
+        tracing::warn!("the BAZAAR file in {} is corrupt or missing; recreating it", data.shown());
         DataDir::write_marker(data, DATA_KIND, DATA_FORMAT)?;
     }
     DataDir::open(data, DATA_KIND, DATA_FORMAT)
@@ -311,7 +311,7 @@ async fn claim_log(log: &LogStore, identity: &mut Identity, data: &Path) -> Resu
         Some(owner) => bail!(Fault::corrupt(format!(
             "the log in {} belongs to replica {} of cluster {}, but identity.json specifies replica {} of cluster \
              {cluster_id}",
-            data.display(),
+            data.shown(),
             owner.id,
             owner.cluster_id,
             own.id
@@ -319,7 +319,7 @@ async fn claim_log(log: &LogStore, identity: &mut Identity, data: &Path) -> Resu
         // RocksDB has created an empty log in place of a lost one.
         None if identity.has_log => bail!(Fault::corrupt(format!(
             "the log in {} is new, but this replica had one before: its votes are lost, and it must not vote",
-            data.display()
+            data.shown()
         ))),
         // This is the first start, or the first start crashed before this point. Raft has never run.
         None => log.claim(&own).await?,
@@ -341,7 +341,7 @@ fn check_state_reaches_log(state: &ReplicatedState, log: &LogStore, data: &Path)
         Some(reached) if reached >= purged => Ok(()),
         reached => bail!(Fault::corrupt(format!(
             "the state in {} is incomplete: it ends at log index {}, but the log starts after index {purged}",
-            data.display(),
+            data.shown(),
             reached.unwrap_or(0),
         ))),
     }

@@ -3,7 +3,7 @@
 use std::{path::Path, sync::Once};
 
 use anyhow::{Context, Result};
-use bazaar_runtime::telemetry::process::require_space;
+use bazaar_runtime::{Shown, telemetry::process::require_space};
 use rocksdb::{IteratorMode, ReadOptions, WriteBatch, checkpoint::Checkpoint, properties::CUR_SIZE_ALL_MEM_TABLES};
 
 use super::{
@@ -32,19 +32,19 @@ impl StateDb {
             {
                 static WARNED: Once = Once::new();
                 WARNED.call_once(|| {
-                    let directory = self.path.display();
+                    let directory = self.path.shown();
                     tracing::warn!(
                         "the file system of {directory} has no hard links; snapshots will be copies: {error}"
                     );
                 });
                 // If the copy filled the disk, the replica could not write its log and would stop.
                 require_space(&self.path, self.file_bytes()?)
-                    .with_context(|| format!("cannot create the checkpoint {}", path.display()))?;
+                    .with_context(|| format!("cannot create the checkpoint {}", path.shown()))?;
                 self.copy_rows(path).inspect_err(|_| drop(std::fs::remove_dir_all(path)))
             }
             other => other.map_err(Fault::from),
         };
-        Ok(created.map_err(|fault| fault.during(format_args!("cannot create the checkpoint {}", path.display())))?)
+        Ok(created.map_err(|fault| fault.during(format_args!("cannot create the checkpoint {}", path.shown())))?)
     }
 
     /// Copies the database row by row, because its files cannot be copied while it is in use.
@@ -90,7 +90,7 @@ impl StateDb {
                 } else {
                     "cannot be verified"
                 };
-                Err(fault.during(format_args!("the checkpoint {} {verdict}", path.display())))
+                Err(fault.during(format_args!("the checkpoint {} {verdict}", path.shown())))
             }
             _ => Ok(()),
         }

@@ -5,6 +5,7 @@
 //! the same log entry can supply those. The index is not copied, because the replicas rebuild it.
 
 use anyhow::{Result, ensure};
+use bazaar_runtime::Shown;
 use bazaar_shop::{apply::rows::INDEX, codec, order::StoredOutcome};
 use rocksdb::{ReadOptions, WriteBatch};
 
@@ -43,7 +44,7 @@ pub fn assemble(base: &StateDb, others: &[&StateDb], copy: &StateDb) -> Result<(
         copy_family(&sources, family, copy, belongs)?;
     }
     copy.save()?;
-    ensure!(copy.compute_totals()? == totals, "the orders in {} do not match their digest", base.path.display());
+    ensure!(copy.compute_totals()? == totals, "the orders in {} do not match their digest", base.path.shown());
     Ok(())
 }
 

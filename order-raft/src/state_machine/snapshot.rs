@@ -13,9 +13,12 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail, ensure};
-use bazaar_runtime::storage::{
-    data_dir::write_durably,
-    files::{Scratch, remove_directory, rename_durably},
+use bazaar_runtime::{
+    Shown,
+    storage::{
+        data_dir::write_durably,
+        files::{Scratch, remove_directory, rename_durably},
+    },
 };
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -67,8 +70,8 @@ impl Generations {
     pub fn open(root: &Path) -> Result<Self> {
         let state = root.join("state");
         let snapshots = root.join("snapshots");
-        fs::create_dir_all(&state).with_context(|| format!("cannot create {}", state.display()))?;
-        fs::create_dir_all(&snapshots).with_context(|| format!("cannot create {}", snapshots.display()))?;
+        fs::create_dir_all(&state).with_context(|| format!("cannot create {}", state.shown()))?;
+        fs::create_dir_all(&snapshots).with_context(|| format!("cannot create {}", snapshots.shown()))?;
         let this = Self {
             state,
             snapshots,
@@ -88,8 +91,8 @@ impl Generations {
         if !found.is_empty() && !found.contains(&current) {
             bail!(Fault::corrupt(format!(
                 "{} points to {}, which does not exist",
-                this.current_file().display(),
-                current.display()
+                this.current_file().shown(),
+                current.shown()
             )));
         }
         // A crash during an installation leaves two generations. Before the switch, the received one is deleted here
@@ -109,7 +112,7 @@ impl Generations {
         for directory in directories(&self.snapshots)? {
             // A crash interrupted its creation or its deletion. Raft does not rely on it in either case.
             if is_incomplete(&directory) {
-                tracing::warn!(directory = %directory.display(), "deleting an incomplete checkpoint");
+                tracing::warn!(directory = %directory.shown(), "deleting an incomplete checkpoint");
                 remove_directory(&directory)?;
                 continue;
             }
@@ -153,7 +156,7 @@ impl Generations {
         assert_eq!(generation.parent(), Some(self.state.as_path()), "the next start would not find this generation");
         let name = generation.file_name().expect("generations have names").as_encoded_bytes();
         let file = self.current_file();
-        write_durably(&file, name).with_context(|| format!("cannot write {}", file.display()))
+        write_durably(&file, name).with_context(|| format!("cannot write {}", file.shown()))
     }
 
     /// Stops using the newest checkpoint if it ends before `purged`, the last purged log entry. A follower that
@@ -198,7 +201,7 @@ impl Generations {
         let draft = self.snapshots.join("draft");
         remove_directory(&draft)?;
         // The `snapshots` directory may have been deleted.
-        fs::create_dir_all(&self.snapshots).with_context(|| format!("cannot create {}", self.snapshots.display()))?;
+        fs::create_dir_all(&self.snapshots).with_context(|| format!("cannot create {}", self.snapshots.shown()))?;
         db.checkpoint(&draft)?;
         if newest == Newest::Corrupt {
             StateDb::verify(&draft)?;
@@ -297,13 +300,13 @@ pub fn stored_position(root: &Path) -> Result<Option<LogId>> {
 pub fn current_generation(state: &Path) -> Result<PathBuf> {
     let file = state.join(CURRENT);
     let name = fs::read(&file).map_err(|error| match error.kind() {
-        io::ErrorKind::NotFound => Fault::corrupt(format!("cannot read {}: {error}", file.display())),
+        io::ErrorKind::NotFound => Fault::corrupt(format!("cannot read {}: {error}", file.shown())),
         _ => Fault::of_read(&file, error),
     })?;
     // Reject paths that only end in a generation's name.
     let is_name = |name: &str| generation_number(Path::new(name)).is_some_and(|number| name == generation_name(number));
     let name = String::from_utf8(name).ok().filter(|name| is_name(name));
-    let name = name.ok_or_else(|| Fault::corrupt(format!("{} is corrupt", file.display())))?;
+    let name = name.ok_or_else(|| Fault::corrupt(format!("{} is corrupt", file.shown())))?;
     Ok(state.join(name))
 }
 
@@ -312,7 +315,7 @@ fn checked_position(checkpoint: &Path) -> Result<LastApplied> {
     let position = StateDb::position_in(checkpoint)?;
     // If RocksDB's manifest file is truncated, a checkpoint opens as an earlier state. Only the name reveals that.
     if !checkpoint.ends_with(checkpoint_name(position.last_applied)) {
-        bail!(Fault::corrupt(format!("the checkpoint {} does not end at the entry in its name", checkpoint.display())));
+        bail!(Fault::corrupt(format!("the checkpoint {} does not end at the entry in its name", checkpoint.shown())));
     }
     Ok(position)
 }
@@ -344,7 +347,7 @@ fn generation_number(directory: &Path) -> Option<u64> {
 fn directories(parent: &Path) -> Result<Vec<PathBuf>> {
     let entries = match fs::read_dir(parent) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        entries => entries.with_context(|| format!("cannot read {}", parent.display()))?,
+        entries => entries.with_context(|| format!("cannot read {}", parent.shown()))?,
     };
     let mut all = Vec::new();
     for entry in entries {

@@ -2,6 +2,7 @@
 //! what is wrong and what to do. The others accept trades, and no acknowledged order is lost.
 
 mod corruption;
+mod displaced;
 mod lost;
 mod newer;
 mod reading;

@@ -70,11 +70,14 @@ void end_turn(int64_t deadline) {
     }
 }
 
+static char run_directory[4096];
+
 /* This runs again after an exec, which tells the kernel that all sockets are closed. */
 __attribute__((constructor)) static void begin(int count, char **arguments) {
     /* Libraries hash addresses, which occasionally changes a run. A container may forbid disabling ASLR. */
     int persona = personality(0xffffffff);
     if (!(persona & ADDR_NO_RANDOMIZE) && personality(persona | ADDR_NO_RANDOMIZE) != -1) execv(arguments[0], arguments);
+    if (!getcwd(run_directory, sizeof run_directory)) abort();
     prctl(PR_SET_PDEATHSIG, SIGKILL);
     /* Most processes live too briefly for huge pages to repay the cost of zeroing them. */
     prctl(PR_SET_THP_DISABLE, 1, 0, 0, 0);
@@ -94,5 +97,7 @@ void _exit(int code) {
 
 int execvp(const char *program, char *const arguments[]) {
     flush();
+    /* The paths in LD_PRELOAD are relative, and a server has entered its data directory. No other thread runs now. */
+    if (chdir(run_directory) != 0) abort();
     return REAL(execvp)(program, arguments);
 }

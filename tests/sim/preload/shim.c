@@ -70,7 +70,9 @@ __attribute__((constructor)) static void begin(void) {
     real_fdatasync = (sync_function *)dlsym(RTLD_NEXT, "fdatasync");
     real_clock_gettime = (clock_function *)dlsym(RTLD_NEXT, "clock_gettime");
     data = setting("SHIM_DATA");
-    directory = setting("SHIM_DIRECTORY");
+    /* A server changes its current directory. */
+    const char *controls = getenv("SHIM_DIRECTORY");
+    directory = controls ? realpath(controls, NULL) : NULL;
     synced = control_file("synced", O_WRONLY | O_APPEND | O_CREAT);
     wall_clock = mapped_control_file("clock");
     read_fault = mapped_control_file("reads");

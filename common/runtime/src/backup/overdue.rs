@@ -9,7 +9,10 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use crate::telemetry::warnings::{self, Topic};
+use crate::{
+    storage::anchor,
+    telemetry::warnings::{self, Topic},
+};
 
 /// One backup a day, with slack for the timer's jitter and for a long backup.
 const AGE_MAX: Duration = Duration::from_hours(30);
@@ -18,7 +21,7 @@ const CHECK_EVERY: Duration = Duration::from_secs(10);
 /// Warns while there is a `backups` directory next to the data directory, but no recent backup in it. Never returns.
 pub async fn watch(data: &Path) {
     loop {
-        let directory = data.with_file_name("backups");
+        let directory = anchor::beside(data, "backups");
         // This fails only while the runtime shuts down.
         if let Ok(text) = tokio::task::spawn_blocking(move || warning(&directory, SystemTime::now())).await {
             warnings::set(Topic::Backup, "", text);

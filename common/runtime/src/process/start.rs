@@ -13,7 +13,10 @@ use std::{
 
 use anstream::{AutoStream, ColorChoice};
 use anyhow::{Context, Result, anyhow, bail};
-use bazaar_protocol::{Address, ClusterId, config::ClusterConfig};
+use bazaar_protocol::{
+    Address, ClusterId,
+    config::{ClusterConfig, TlsConfig},
+};
 use clap::{Args, ValueEnum};
 use rustix::io::Errno;
 use tokio::{
@@ -36,6 +39,7 @@ use crate::{
         output::{self, print_error},
     },
     security::args::{self, SecurityArgs},
+    storage::anchor,
     telemetry::{
         logs::{FlushAtEnd, LOGS},
         metrics::metrics_handle,
@@ -107,8 +111,13 @@ impl CommonArgs {
     /// Reads the configuration file, and applies the TLS and token flags to it. Fails if tokens are enabled without
     /// TLS.
     pub fn load_config(&self) -> Result<ClusterConfig> {
-        let mut config = read_cluster_config(&self.config)?;
+        let mut config = read_cluster_config(&anchor::from_start(&self.config))?;
         self.security.apply(&mut config, |file| self.beside_config(file))?;
+        // These files are read again after the server has entered its data directory.
+        let tokens = config.auth.iter_mut().map(|auth| &mut auth.tokens);
+        for file in config.tls.iter_mut().flat_map(TlsConfig::files_mut).chain(tokens) {
+            *file = anchor::from_start(&file).to_string_lossy().into_owned();
+        }
         args::check_tokens(&config)?;
         Ok(config)
     }
@@ -314,7 +323,10 @@ pub fn restart_now(note: &str) -> std::io::Error {
     let mut arguments = std::env::args_os();
     // Run the binary under the name with which it was started. `current_exe` would point to a deleted file after an
     // upgrade.
-    Command::new(arguments.next().unwrap_or_default()).args(arguments).env(RESTART_NOTE, note).exec()
+    let name = PathBuf::from(arguments.next().unwrap_or_default());
+    // A name without a directory is looked up in `PATH`.
+    let program = if name.components().count() > 1 { anchor::from_start(name) } else { name };
+    Command::new(program).args(arguments).env(RESTART_NOTE, note).envs(anchor::restart_variable()).exec()
 }
 
 /// What this process passed to [`restart_now`] before its restart, unless that was empty.

@@ -10,6 +10,8 @@ use std::{
 
 use anyhow::{Context, Result, bail};
 
+use super::anchor::Shown;
+
 /// `bazaar cluster` stores the cluster's id in this file, beside the data directories of the processes.
 pub const CLUSTER_ID_FILE: &str = "cluster-id";
 /// If this file exists beside the data directories, `bazaar cluster` does not bootstrap the cluster again.
@@ -40,7 +42,7 @@ impl DataDir {
     /// `catalog`, and `format` is the version of its data. Fails if the directory is in use, or has data of another
     /// kind or format.
     pub fn open(path: &Path, kind: &str, format: u32) -> Result<Self> {
-        let shown = path.display();
+        let shown = path.shown();
         make_private(path).with_context(|| format!("cannot create the data directory {shown}"))?;
         let marker = path.join(MARKER);
         reject_foreign(path, &marker)?;
@@ -64,7 +66,7 @@ impl DataDir {
     pub fn write_marker(path: &Path, kind: &str, format: u32) -> Result<()> {
         let label = format!("{kind} format {format}");
         write_durably(&path.join(MARKER), format!("{label}\n{}", checksum_line(&label)).as_bytes())
-            .with_context(|| format!("cannot write to the data directory {}", path.display()))
+            .with_context(|| format!("cannot write to the data directory {}", path.shown()))
     }
 
     /// Checks whether [`Self::open`] would accept the directory. Changes nothing and ignores the lock.
@@ -78,13 +80,13 @@ impl DataDir {
 
     /// Opens the data directory of a stopped process for reading. No process can start with it until this is dropped.
     pub fn open_stopped(path: &Path, kind: &str, format: u32) -> Result<Self> {
-        let shown = path.display();
+        let shown = path.shown();
         if !path.is_dir() {
             bail!("directory {shown} not found");
         }
         let marker = path.join(MARKER);
         // Use `try_exists`, because `exists` would also return false if this user cannot read the directory.
-        if !marker.try_exists().with_context(|| format!("cannot read {}", marker.display()))? {
+        if !marker.try_exists().with_context(|| format!("cannot read {}", marker.shown()))? {
             bail!("{shown} is not a data directory{}", contained_replicas(path));
         }
         check_marker(path, &marker, kind, format)?;
@@ -94,7 +96,7 @@ impl DataDir {
     /// Locks the data directory of a stopped process like [`Self::open_stopped`], but does not check the marker file,
     /// which may be corrupt.
     pub fn lock_stopped(path: &Path) -> Result<Self> {
-        let shown = path.display();
+        let shown = path.shown();
         let lock = match File::open(path.join(LOCK)) {
             // A copy of a data directory may be missing the lock file. A running process would have created that file,
             // so no process uses the directory, and we continue without a lock.
@@ -178,7 +180,7 @@ fn contained_replicas(path: &Path) -> String {
 
 /// Fails if the directory `path` has no `marker` file but has other files, which then belong to another application.
 fn reject_foreign(path: &Path, marker: &Path) -> Result<()> {
-    let shown = path.display();
+    let shown = path.shown();
     // These files are allowed, because the first start leaves them behind if interrupted before writing the marker.
     let leftovers = [Path::new(LOCK).to_owned(), draft_of(Path::new(MARKER))];
     let foreign = fs::read_dir(path)
@@ -201,12 +203,12 @@ fn reject_foreign(path: &Path, marker: &Path) -> Result<()> {
 
 /// Rejects the data directory of another kind of process or with another format.
 fn check_marker(path: &Path, marker: &Path, kind: &str, format: u32) -> Result<()> {
-    let content = fs::read(marker).with_context(|| format!("cannot read {}", marker.display()))?;
+    let content = fs::read(marker).with_context(|| format!("cannot read {}", marker.shown()))?;
     let Some((found_kind, found_format)) = parse_marker(&content) else {
-        bail!("{} is corrupt, so the other files may be too; move the directory away and start again", marker.display())
+        bail!("{} is corrupt, so the other files may be too; move the directory away and start again", marker.shown())
     };
     let found = format!("{found_kind} format {found_format}");
-    let shown = path.display();
+    let shown = path.shown();
     if found_kind != kind {
         bail!("{shown} is the data directory of another process ({found}, expected {kind} format {format})");
     }

@@ -2,6 +2,7 @@
 //!
 //! - [`data_dir`] makes sure that a process uses the right directory, and has exclusive access. A marker file names the
 //!   kind of process and the format of the data, and a lock keeps a second process out.
+//! - [`anchor`] keeps a server in that directory, and stops it if another one appears at the same path.
 //! - [`disk`] keeps a reserve of space, so that a full disk stops new trades instead of crashing a replica.
 //! - [`files`] renames durably, and deletes temporary directories.
 //! - [`snapshot_dir`] lists the files of a snapshot with their checksums, so that a copy can be verified.
@@ -12,6 +13,7 @@
 //!
 //! Start with [`data_dir::DataDir::open`].
 
+pub mod anchor;
 pub mod data_dir;
 pub mod disk;
 pub mod files;

@@ -9,6 +9,8 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
+use super::anchor::Shown;
+
 /// The maximum number of files in a snapshot manifest.
 pub const SNAPSHOT_FILES_MAX: usize = 100_000;
 const READ_BYTES: usize = 256 * 1024;
@@ -36,7 +38,7 @@ impl SnapshotDir {
             let name =
                 entry.file_name().into_string().map_err(|name| corrupt(&format!("invalid file name {name:?}")))?;
             if !entry.file_type()?.is_file() {
-                return Err(corrupt(&format!("{} is not a file", entry.path().display())));
+                return Err(corrupt(&format!("{} is not a file", entry.path().shown())));
             }
             let (bytes, crc32) = checksum(&entry.path())?;
             files.push(SnapshotFile { name, bytes, crc32 });

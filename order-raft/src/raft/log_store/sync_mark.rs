@@ -22,7 +22,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bazaar_runtime::storage::data_dir::write_durably;
+use bazaar_runtime::{Shown, storage::data_dir::write_durably};
 use bazaar_shop::codec;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -61,10 +61,10 @@ impl SyncMark {
             Ok(bytes) => match Self::decode(&bytes) {
                 Some(mark) => Ok(Some(mark)),
                 None if bytes.len() == FILE_BYTES && bytes.starts_with(&checksum_of(&bytes)) => {
-                    let why = format_args!("{} has an unknown format", path.display());
+                    let why = format_args!("{} has an unknown format", path.shown());
                     Err(Fault::new(FaultKind::Incompatible, why).into())
                 }
-                None => Err(corrupt(log, &format!("{} has an invalid checksum", path.display()))),
+                None => Err(corrupt(log, &format!("{} has an invalid checksum", path.shown()))),
             },
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(Fault::of_read(&path, error).into()),
@@ -142,7 +142,7 @@ impl SyncMarkFile {
         let log = files.path();
         let path = log.with_file_name(SYNC_MARK_FILE);
         let file = write_durably(&path, &mark.encode()).and_then(|()| File::options().write(true).open(&path));
-        let file = file.map_err(|error| Fault::from(error).during(format_args!("cannot write {}", path.display())))?;
+        let file = file.map_err(|error| Fault::from(error).during(format_args!("cannot write {}", path.shown())))?;
         let written = Mutex::new(mark);
         let synced_at = Mutex::new(Instant::now());
         let shared = Arc::new(MarkFile { file, log: log.to_owned(), written, synced_at, sync_times: Mutex::default() });
@@ -200,7 +200,7 @@ impl MarkFile {
         dropped: &mpsc::Receiver<()>,
     ) -> Result<(), Fault> {
         let failed = |error: io::Error| {
-            Fault::from(error).during(format_args!("cannot sync the Raft log in {}", self.log.display()))
+            Fault::from(error).during(format_args!("cannot sync the Raft log in {}", self.log.shown()))
         };
         while dropped.recv_timeout(SYNC_EVERY) == Err(RecvTimeoutError::Timeout) {
             files.check()?;
