@@ -3,7 +3,7 @@
 use std::{num::NonZeroUsize, path::PathBuf, process::ExitCode, sync::Arc};
 
 use anyhow::{Context, Result};
-use bazaar_protocol::{Address, ClusterId};
+use bazaar_protocol::Address;
 use bazaar_runtime::{
     CommonArgs, bind, check,
     link::isolation,
@@ -29,7 +29,7 @@ use crate::{
     state_machine::snapshot::stored_position,
 };
 
-/// An order replica of the stock bazaar.
+/// An order replica of the stock bazaar. With an empty data directory, it waits for 'bazaar init' or 'bazaar members'.
 #[derive(Debug, Parser)]
 #[command(version, max_term_width = 80)]
 struct Args {
@@ -51,10 +51,6 @@ struct Args {
     /// Listen address for administration and metrics (see --service).
     #[arg(long, env = "BAZAAR_ORDER_ADMIN", value_name = "ADDRESS")]
     admin: Option<Address>,
-    /// Start a new cluster with this name, together with the other configured replicas. Without this option, a replica
-    /// with an empty data directory waits until it is added to a cluster.
-    #[arg(long, env = "BAZAAR_ORDER_BOOTSTRAP", value_name = "CLUSTER")]
-    bootstrap: Option<ClusterId>,
     /// Let SIGUSR1 isolate this replica and SIGUSR2 reconnect it. Only `bazaar cluster` sets this.
     #[arg(long, hide = true)]
     allow_isolation: bool,
@@ -131,7 +127,6 @@ pub fn main() -> ExitCode {
             admin: bind(&admin, &format!("replica {id}'s admin listener"), &config).await?,
         };
         let data = anchor::enter(&data)?;
-        run(listeners, Arc::new(config), Options { id, data, bootstrap: args.bootstrap, common: args.common }, shutdown)
-            .await
+        run(listeners, Arc::new(config), Options { id, data, common: args.common }, shutdown).await
     })
 }

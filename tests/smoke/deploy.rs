@@ -10,32 +10,6 @@ fn read(path: &str) -> Result<String> {
     fs::read_to_string(project().join(path)).with_context(|| format!("cannot read {path}"))
 }
 
-/// The contents of all deployment files.
-fn all_files() -> Result<Vec<String>> {
-    let mut texts = vec![read("compose.yaml")?, read("Dockerfile")?];
-    for directory in ["compose", "systemd", "kubernetes", "kubernetes/secure", "kubernetes/single-node"] {
-        for entry in fs::read_dir(project().join("deploy").join(directory))? {
-            let path = entry?.path();
-            if path.is_file() {
-                texts.push(fs::read_to_string(path)?);
-            }
-        }
-    }
-    Ok(texts)
-}
-
-#[test]
-fn no_deployment_file_bootstraps_a_cluster_at_startup() -> Result<()> {
-    for text in all_files()? {
-        let used = text
-            .lines()
-            .filter(|line| !line.trim_start().starts_with('#'))
-            .any(|line| line.contains("--bootstrap") || line.contains("BAZAAR_ORDER_BOOTSTRAP"));
-        ensure!(!used, "this file bootstraps a cluster at startup:\n{text}");
-    }
-    Ok(())
-}
-
 #[test]
 fn systemd_restarts_failed_services_without_a_limit() -> Result<()> {
     for unit in ["bazaar-catalog", "bazaar-frontend", "bazaar-order-raft@"] {

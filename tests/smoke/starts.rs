@@ -16,7 +16,7 @@ fn refusal(binary_name: &str, arguments: &[String]) -> Result<String> {
 }
 
 fn refused(cluster: &Cluster, name: Name) -> Result<String> {
-    let (binary_name, arguments) = cluster.arguments(name, true);
+    let (binary_name, arguments) = cluster.arguments(name);
     refusal(binary_name, &arguments)
 }
 
@@ -40,7 +40,7 @@ fn a_taken_port_is_named() -> Result<()> {
 fn a_public_address_needs_tls() -> Result<()> {
     for name in ALL {
         let cluster = Cluster::prepare("")?;
-        let (binary_name, mut arguments) = cluster.arguments(name, true);
+        let (binary_name, mut arguments) = cluster.arguments(name);
         let flag = if name == Name::Frontend(1) { "--public" } else { "--service" };
         let port = cluster.url_of(name).rsplit(':').next().unwrap_or_default().to_owned();
         arguments.retain(|argument| !argument.ends_with(&port) && argument != "--public");
@@ -94,7 +94,7 @@ fn a_directory_that_cannot_be_written_is_named() -> Result<()> {
 #[tokio::test]
 async fn a_directory_that_is_in_use_or_of_another_replica_is_refused() -> Result<()> {
     let mut cluster = Cluster::start().await?;
-    let (binary_name, mut arguments) = cluster.arguments(Name::Replica(1), false);
+    let (binary_name, mut arguments) = cluster.arguments(Name::Replica(1));
     let free = ["--service", "127.0.0.1:0", "--peers", "127.0.0.1:0", "--admin", "127.0.0.1:0"];
     arguments.extend(free.map(str::to_owned));
     let error = refusal(binary_name, &arguments)?;
@@ -110,7 +110,7 @@ async fn a_directory_that_is_in_use_or_of_another_replica_is_refused() -> Result
 #[test]
 fn an_unknown_replica_is_named() -> Result<()> {
     let cluster = Cluster::prepare("")?;
-    let (binary_name, _) = cluster.arguments(Name::Replica(1), false);
+    let (binary_name, _) = cluster.arguments(Name::Replica(1));
     let config = cluster.config().to_string_lossy().into_owned();
     let error = refusal(binary_name, &["--config".into(), config, "--id".into(), "9".into()])?;
     ensure!(error.contains("unknown replica 9"), "{error}");

@@ -138,11 +138,6 @@ pub(crate) fn last(data: &Path) -> Option<Switched> {
     serde_json::from_slice(&fs::read(data.join(SWITCHED_FILE)).ok()?).ok()
 }
 
-/// Whether the data directory has ever been switched. Blocks.
-pub(crate) fn has_happened(data: &Path) -> bool {
-    data.join(SWITCHED_FILE).exists()
-}
-
 /// Carries out the recorded switch of replica `id`, if there is one. No database may be open. Blocks.
 pub(crate) fn finish(data: &Path, id: ReplicaId) -> Result<()> {
     let file = data.join(PENDING_FILE);

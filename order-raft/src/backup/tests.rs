@@ -179,11 +179,11 @@ fn a_replica_switches_only_with_consent_and_with_its_own_upload() {
 async fn a_switched_replica_has_the_backups_state_and_an_empty_log_after_it() {
     let backup = Backup::take();
     let root = backup.data();
-    Identity::establish(&root, 1, None).unwrap();
+    Identity::establish(&root, 1).unwrap();
     let plan = backup.begin_switch(None);
     switch::finish(&root, 1).unwrap();
     assert_eq!(names_in(&root), ["identity.json", "raft", "snapshots", "state", "switched.json", "synced"]);
-    let identity = Identity::establish(&root, 1, None).unwrap();
+    let identity = Identity::establish(&root, 1).unwrap();
     let id = RaftId { replica: 1, incarnation: plan.members[0].incarnation };
     assert_eq!(
         (identity.cluster_id.as_ref(), identity.raft_id(), identity.has_log),
@@ -255,7 +255,7 @@ fn a_replica_whose_upload_is_deleted_during_a_switch_can_still_start() {
         assert_eq!(switch::last(&root).map(|switched| switched.plan), has_begun.then_some(None));
         assert_eq!([&root, &aside].map(|it| it.join("identity.json").exists()), [!has_begun, has_begun]);
         if has_begun {
-            assert_eq!(Identity::establish(&root, 1, None).unwrap().cluster_id, None, "it counts as empty");
+            assert_eq!(Identity::establish(&root, 1).unwrap().cluster_id, None, "it counts as empty");
         }
     }
 }
@@ -263,7 +263,7 @@ fn a_replica_whose_upload_is_deleted_during_a_switch_can_still_start() {
 #[test]
 fn an_empty_replica_that_joins_a_cluster_before_its_restart_does_not_switch() {
     let backup = Backup::take();
-    let mut identity = Identity::establish(&backup.data(), 1, None).unwrap();
+    let mut identity = Identity::establish(&backup.data(), 1).unwrap();
     backup.begin_switch(None);
     identity.join(&backup.data(), "from-init".parse().unwrap()).unwrap();
     switch::finish(&backup.data(), 1).unwrap();

@@ -5,7 +5,6 @@ use std::{collections::BTreeMap, io};
 use bazaar_protocol::{
     ApiError, ClusterId, ErrorKind,
     api::{BootstrapPlan, BootstrapStep, BootstrapView, InitialMember},
-    config::ClusterConfig,
 };
 use openraft::{
     EntryPayload, Membership,
@@ -87,8 +86,8 @@ pub(crate) fn view(identity: &Identity, claims: &ClusterClaims) -> BootstrapView
 ///
 /// All members write the same entry, so it does not matter which one leads first. openraft's `initialize` writes it too,
 /// but would start an election on every replica.
-pub(crate) async fn begin_log(log: &mut LogStore, identity: &Identity, config: &ClusterConfig) -> io::Result<bool> {
-    let Some(members) = first_members(identity, config) else { return Ok(false) };
+pub(crate) async fn begin_log(log: &mut LogStore, identity: &Identity) -> io::Result<bool> {
+    let Some(members) = first_members(identity) else { return Ok(false) };
     // Only a log that never had an entry gets this one. It has term 0, in which no leader is elected, so it cannot
     // conflict with an entry of a leader.
     if log.bounds() == LogBounds::default() {
@@ -103,11 +102,7 @@ pub(crate) async fn begin_log(log: &mut LogStore, identity: &Identity, config: &
 
 /// The members for the first entry of this replica's log. `None` if the replica joined an existing cluster, because the
 /// leader then sends it the log, or if it was restored, because its state then has the members.
-fn first_members(identity: &Identity, config: &ClusterConfig) -> Option<BTreeMap<RaftId, Member>> {
-    // With `--bootstrap` there is no plan. All members derive the same ids from the configuration.
-    if identity.raft_id() == RaftId::initial(identity.replica_id) {
-        return Some(initial_members(config));
-    }
+fn first_members(identity: &Identity) -> Option<BTreeMap<RaftId, Member>> {
     let plan = identity.bootstrap_plan.as_ref()?;
     // The replica agreed to a plan that was never executed, and was then added to another cluster.
     if identity.cluster_id.as_ref() != Some(&plan.cluster_id) {
@@ -128,16 +123,6 @@ pub(crate) fn planned_members(members: &[InitialMember]) -> BTreeMap<RaftId, Mem
     members.iter().map(member).collect()
 }
 
-/// The members of a cluster that is started with `--bootstrap`.
-pub(crate) fn initial_members(config: &ClusterConfig) -> BTreeMap<RaftId, Member> {
-    let member = |replica: &bazaar_protocol::config::ReplicaConfig| Member {
-        peers: replica.peers.to_string(),
-        service: replica.service.to_string(),
-        admin: replica.admin.to_string(),
-    };
-    config.replicas.iter().map(|replica| (RaftId::initial(replica.id), member(replica))).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -154,7 +139,7 @@ mod tests {
     }
 
     fn replica_2(directory: &tempfile::TempDir) -> Identity {
-        Identity::establish(directory.path(), 2, None).unwrap()
+        Identity::establish(directory.path(), 2).unwrap()
     }
 
     fn conflict(why: &str) -> Result<Action, ApiError> {
@@ -210,20 +195,17 @@ mod tests {
 
     #[test]
     fn only_a_bootstrapped_member_starts_a_log() {
-        let config =
-            ClusterConfig::parse("[[replica]]\nid = 2\nservice = \"s2:1\"\npeers = \"p2:1\"\nadmin = \"a2:1\"\n")
-                .unwrap();
         let directory = tempfile::tempdir().unwrap();
         let mut identity = replica_2(&directory);
         let own = plan("c", [11, identity.incarnation, 13]);
         identity.prepare(directory.path(), own).unwrap();
         identity.join(directory.path(), "c".parse().unwrap()).unwrap();
-        let members = first_members(&identity, &config).unwrap();
+        let members = first_members(&identity).unwrap();
         assert_eq!(members.keys().map(|id| id.incarnation).collect::<Vec<_>>(), [11, identity.incarnation, 13]);
         assert_eq!(members[&identity.raft_id()].peers, "p2:1");
 
         // The replica agreed to a plan, but joined another cluster before it was carried out.
         identity.join(directory.path(), "d".parse().unwrap()).unwrap();
-        assert_eq!(first_members(&identity, &config), None);
+        assert_eq!(first_members(&identity), None);
     }
 }

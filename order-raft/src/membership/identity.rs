@@ -43,21 +43,19 @@ impl Identity {
         Self { cluster_id, replica_id, incarnation, starts: 0, has_log: false, bootstrap_plan: None, rejoins: false }
     }
 
-    /// Loads the identity from a data directory, checks it against the arguments, and increments the start count.
+    /// Loads the identity from a data directory, checks it against `--id`, and increments the start count.
     ///
-    /// In a new directory it creates an identity. With `bootstrap`, the replica is an initial member of that cluster.
-    /// Otherwise it must wait to join one, and gets a new incarnation, because a replica with the same number may have
-    /// voted before.
-    pub fn establish(data: &Path, replica_id: ReplicaId, bootstrap: Option<&ClusterId>) -> Result<Self> {
+    /// In a new directory it creates an identity, with which the replica must wait to join a cluster.
+    pub fn establish(data: &Path, replica_id: ReplicaId) -> Result<Self> {
         let file = data.join(IDENTITY_FILE);
         let has_run = [LOG_DIRECTORY, SYNC_MARK_FILE, "state"].iter().any(|name| data.join(name).exists());
         let identity = match fs::read(&file) {
             Ok(bytes) => {
                 let found: Self = serde_json::from_slice(&bytes)
                     .map_err(|error| Fault::corrupt(format!("{} is corrupt: {error}", file.shown())))?;
-                if let Err(mismatch) = found.check(data, replica_id, bootstrap) {
+                if found.replica_id != replica_id {
                     // Either the operator passed the wrong directory, or a flipped bit makes the file name another
-                    // replica or cluster. The log has a second copy, which tells them apart. Only corruption may
+                    // replica. The log has a second copy, which tells them apart. Only corruption may
                     // trigger a repair: a mistyped option must not set aside the files of a healthy replica.
                     let is_confirmed = LogStore::owner_in(&data.join(LOG_DIRECTORY)).is_none_or(|owner| {
                         owner.id == found.raft_id() && Some(&owner.cluster_id) == found.cluster_id.as_ref()
@@ -66,7 +64,11 @@ impl Identity {
                         is_confirmed,
                         Fault::corrupt(format!("{} does not identify the Raft log's owner", file.shown()))
                     );
-                    return Err(mismatch);
+                    bail!(
+                        "{} is the data directory of replica {}, not of replica {replica_id}; check --id and --data",
+                        data.shown(),
+                        found.replica_id
+                    );
                 }
                 // The log is created only after the cluster is recorded, so a log without a cluster id means
                 // corruption, not a crash. If the replica waited to join like a new one, it could carry its log into
@@ -87,11 +89,10 @@ impl Identity {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound && has_run => {
                 bail!(Fault::corrupt(format!("{} is missing, but the replica has other files", file.shown())))
             }
-            // A first start looks the same as a replaced disk. Only `--bootstrap` guarantees that this replica has
-            // never voted; without it, the replica takes an id that no cluster knows (ADR 0008).
+            // A first start looks the same as a replaced disk, with which this replica may have voted. So it takes an id
+            // that no cluster knows (ADR 0008).
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-                let incarnation = if bootstrap.is_some() { 0 } else { new_incarnation() };
-                Self { starts: 1, ..Self::new(replica_id, incarnation, bootstrap.cloned()) }
+                Self { starts: 1, ..Self::new(replica_id, new_incarnation(), None) }
             }
             Err(error) => bail!(Fault::of_read(&file, error)),
         };
@@ -110,32 +111,6 @@ impl Identity {
     /// cluster must add it as a new member.
     pub fn create_rejoining(data: &Path, replica_id: ReplicaId, cluster_id: ClusterId) -> Result<()> {
         Self { rejoins: true, ..Self::new(replica_id, new_incarnation(), Some(cluster_id)) }.save(data)
-    }
-
-    /// Checks that this identity, read from the directory `data`, matches `--id` and `--bootstrap`.
-    fn check(&self, data: &Path, replica_id: ReplicaId, bootstrap: Option<&ClusterId>) -> Result<()> {
-        let data = data.shown();
-        if self.replica_id != replica_id {
-            bail!(
-                "{data} is the data directory of replica {}, not of replica {replica_id}; check --id and --data",
-                self.replica_id
-            );
-        }
-        match (&self.cluster_id, bootstrap) {
-            (Some(found), Some(wanted)) if found != wanted => {
-                bail!(
-                    "{data} belongs to cluster {found} and cannot be bootstrapped into {wanted}; use another data \
-                     directory"
-                )
-            }
-            (None, Some(wanted)) => {
-                bail!(
-                    "{data} is waiting to join a cluster and cannot be bootstrapped into {wanted}; start the replica \
-                     without --bootstrap"
-                )
-            }
-            _ => Ok(()),
-        }
     }
 
     /// The identity in a data directory, if it can be read. Read-only.
@@ -180,7 +155,7 @@ impl Identity {
     }
 }
 
-/// A random 48-bit incarnation. It is never 0, which is reserved for members that were started with `--bootstrap`.
+/// A random 48-bit incarnation. It is never 0, which the members of existing clusters may have.
 pub(crate) fn new_incarnation() -> u64 {
     let (random, _) = Uuid::new_v4().as_u64_pair();
     (random >> 16).max(1)
@@ -188,41 +163,47 @@ pub(crate) fn new_incarnation() -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
+    use std::{fs, path::Path};
 
     use super::Identity;
+
+    /// Makes `data` the directory of replica 2 of the cluster `c`.
+    fn member(data: &Path) -> Identity {
+        let mut identity = Identity::establish(data, 2).unwrap();
+        identity.join(data, "c".parse().unwrap()).unwrap();
+        identity
+    }
 
     #[test]
     fn a_new_directory_waits_to_join_with_a_new_incarnation() {
         let directories = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
-        let [one, other] =
-            directories.each_ref().map(|directory| Identity::establish(directory.path(), 1, None).unwrap());
+        let [one, other] = directories.each_ref().map(|directory| Identity::establish(directory.path(), 1).unwrap());
         assert_eq!(one.cluster_id, None);
         assert_ne!(one.raft_id(), other.raft_id());
-        let again = Identity::establish(directories[0].path(), 1, None).unwrap();
+        let again = Identity::establish(directories[0].path(), 1).unwrap();
         assert_eq!(again.raft_id(), one.raft_id(), "a restart keeps the incarnation");
     }
 
     #[test]
     fn an_identity_survives_and_counts_its_starts() {
         let directory = tempfile::tempdir().unwrap();
-        let first = Identity::establish(directory.path(), 2, Some(&"c".parse().unwrap())).unwrap();
-        let second = Identity::establish(directory.path(), 2, None).unwrap();
+        let first = member(directory.path());
+        let second = Identity::establish(directory.path(), 2).unwrap();
         assert_eq!((first.starts, second.starts), (1, 2));
-        assert_eq!((second.cluster_id.as_deref(), second.incarnation), (Some("c"), 0));
+        assert_eq!((second.cluster_id.as_deref(), second.incarnation), (Some("c"), first.incarnation));
     }
 
     #[test]
     fn a_flipped_bit_is_detected_here_or_by_comparing_the_logs_owner() {
         let directory = tempfile::tempdir().unwrap();
-        let intact = Identity::establish(directory.path(), 2, Some(&"c".parse().unwrap())).unwrap();
+        let intact = member(directory.path());
         let file = directory.path().join("identity.json");
         let bytes = fs::read(&file).unwrap();
         for (position, bit) in (0..bytes.len()).flat_map(|position| (0..8).map(move |bit| (position, bit))) {
             let mut flipped = bytes.clone();
             flipped[position] ^= 1 << bit;
             fs::write(&file, &flipped).unwrap();
-            if let Ok(read) = Identity::establish(directory.path(), 2, None) {
+            if let Ok(read) = Identity::establish(directory.path(), 2) {
                 // `claim_log` compares these two with the log's owner.
                 let same_owner = (&read.cluster_id, read.incarnation) == (&intact.cluster_id, intact.incarnation);
                 assert!(!same_owner || read.has_log == intact.has_log, "byte {position}, bit {bit}: {read:?}");
@@ -234,9 +215,9 @@ mod tests {
     #[test]
     fn an_implausible_start_count_is_an_error() {
         let directory = tempfile::tempdir().unwrap();
-        let mut last = Identity::establish(directory.path(), 2, Some(&"c".parse().unwrap())).unwrap();
+        let mut last = member(directory.path());
         last.change(directory.path(), |identity| identity.starts = u64::MAX).unwrap();
-        let refused = Identity::establish(directory.path(), 2, None).unwrap_err().to_string();
+        let refused = Identity::establish(directory.path(), 2).unwrap_err().to_string();
         assert!(refused.contains("identity.json is corrupt"), "{refused}");
     }
 
@@ -244,47 +225,37 @@ mod tests {
     fn a_log_without_an_identity_is_an_error() {
         let directory = tempfile::tempdir().unwrap();
         fs::create_dir(directory.path().join("raft")).unwrap();
-        for bootstrap in [None, Some("c")] {
-            let refused = Identity::establish(directory.path(), 2, bootstrap.map(|id| id.parse().unwrap()).as_ref())
-                .unwrap_err()
-                .to_string();
-            assert!(refused.contains("identity.json is missing"), "{refused}");
-        }
+        let refused = Identity::establish(directory.path(), 2).unwrap_err().to_string();
+        assert!(refused.contains("identity.json is missing"), "{refused}");
     }
 
     #[test]
     fn a_replica_that_joined_a_cluster_stays_in_it() {
         let directory = tempfile::tempdir().unwrap();
-        let mut joining = Identity::establish(directory.path(), 2, None).unwrap();
+        let mut joining = Identity::establish(directory.path(), 2).unwrap();
         joining.join(directory.path(), "c".parse().unwrap()).unwrap();
-        let again = Identity::establish(directory.path(), 2, None).unwrap();
+        let again = Identity::establish(directory.path(), 2).unwrap();
         assert_eq!((again.cluster_id.as_deref(), again.incarnation), (Some("c"), joining.incarnation));
     }
 
     #[test]
     fn a_change_that_cannot_be_written_has_no_effect() {
         let directory = tempfile::tempdir().unwrap();
-        let mut waiting = Identity::establish(directory.path(), 2, None).unwrap();
+        let mut waiting = Identity::establish(directory.path(), 2).unwrap();
         let error = waiting.join(&directory.path().join("gone"), "c".parse().unwrap()).unwrap_err().to_string();
         assert_eq!(error, format!("cannot write {}", directory.path().join("gone/identity.json").display()));
         assert_eq!(
             waiting,
-            Identity::establish(directory.path(), 2, None).map(|found| Identity { starts: 1, ..found }).unwrap()
+            Identity::establish(directory.path(), 2).map(|found| Identity { starts: 1, ..found }).unwrap()
         );
     }
 
     #[test]
-    fn the_directory_of_another_replica_or_cluster_is_rejected() {
+    fn the_directory_of_another_replica_is_rejected() {
         let directory = tempfile::tempdir().unwrap();
-        Identity::establish(directory.path(), 2, Some(&"c".parse().unwrap())).unwrap();
-        let replica = Identity::establish(directory.path(), 3, None).unwrap_err().to_string();
+        member(directory.path());
+        let replica = Identity::establish(directory.path(), 3).unwrap_err().to_string();
         assert!(replica.contains("replica 2, not of replica 3"), "{replica}");
-        let cluster = Identity::establish(directory.path(), 2, Some(&"d".parse().unwrap())).unwrap_err().to_string();
-        assert!(cluster.contains("belongs to cluster c"), "{cluster}");
-        let waiting = tempfile::tempdir().unwrap();
-        Identity::establish(waiting.path(), 2, None).unwrap();
-        let late = Identity::establish(waiting.path(), 2, Some(&"d".parse().unwrap())).unwrap_err().to_string();
-        assert!(late.contains("is waiting to join a cluster"), "{late}");
-        Identity::establish(waiting.path(), 2, None).expect("the mistake has changed nothing");
+        Identity::establish(directory.path(), 2).expect("the mistake has changed nothing");
     }
 }

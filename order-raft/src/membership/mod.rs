@@ -6,8 +6,7 @@
 //!
 //! So a Raft id has two parts: the replica's number from the configuration, and an *incarnation* that belongs to the
 //! data directory. A new directory gets a random incarnation. To Raft it is an unknown node, with no vote until a
-//! cluster makes it a member. Only the initial members of a cluster that is started with `--bootstrap` have the
-//! fixed incarnation 0.
+//! cluster makes it a member.
 //!
 //! # The parts
 //!
@@ -28,7 +27,7 @@
 //!
 //! # Invariants
 //!
-//! - A new data directory never votes under the Raft id of an earlier one, unless an operator passes `--bootstrap`.
+//! - A new data directory never votes under the Raft id of an earlier one.
 //! - A replica agrees to at most one plan, so two runs of `bazaar init` cannot both create a cluster.
 //! - An identity that has joined a cluster never changes to another one. A restore replaces the identity.
 //!

@@ -73,12 +73,12 @@ pub type AppliedCommand = Vec<Decision>;
 pub struct RaftId {
     /// The replica's number in the configuration.
     pub replica: ReplicaId,
-    /// A random number, stored in the data directory; 0 if the cluster was started with `--bootstrap`.
+    /// A random number, stored in the data directory. The first members of some existing clusters have 0.
     pub incarnation: u64,
 }
 
 impl RaftId {
-    /// The id of a member of a cluster that was started with `--bootstrap`.
+    /// The id with the incarnation 0, which no new data directory gets.
     pub fn initial(replica: ReplicaId) -> Self {
         Self { replica, incarnation: 0 }
     }

@@ -7,7 +7,7 @@ use std::{
 
 use anyhow::{Context, Result, bail};
 use bazaar_protocol::{
-    ClusterId, ReplicaId,
+    ReplicaId,
     config::ClusterConfig,
     status::events::{EventDetails, TRANSFER_TO_STOP},
 };
@@ -43,8 +43,6 @@ pub struct Options {
     pub id: ReplicaId,
     /// The data directory.
     pub data: PathBuf,
-    /// The name of the cluster to start; only for the first start.
-    pub bootstrap: Option<ClusterId>,
     /// The other arguments of the process.
     pub common: CommonArgs,
 }
@@ -53,7 +51,7 @@ pub struct Options {
 pub async fn run(
     listeners: Listeners,
     config: Arc<ClusterConfig>,
-    mut options: Options,
+    options: Options,
     shutdown: CancellationToken,
 ) -> Result<()> {
     bazaar_runtime::telemetry::begin(&[METRICS, DATA]);
@@ -62,10 +60,6 @@ pub async fn run(
     let id = options.id;
     tracing::info!(id, data = %path.shown(), "replica starting");
     offload(move || switch::finish(&path, id)).await.context("cannot finish the restore")?;
-    // The restart after a switch keeps the arguments, but `--bootstrap` was meant for the cluster before it.
-    if switch::has_happened(data.path()) {
-        options.bootstrap = None;
-    }
     let stopper = Stopper::new(data.path(), &shutdown);
     let stop = shutdown.child_token();
     let result = run_until(stop.clone(), listeners, config, &options, &data, &stopper).await;
@@ -108,7 +102,7 @@ async fn run_until(
     if let Some((_, fault)) = before_restart.as_ref().filter(|(_, fault)| fault.is_incompatible()) {
         return corrupt.wait_for_upgrade(fault).await;
     }
-    let stores = match open_stores(&corrupt, options, stopper, before_restart).await {
+    let stores = match open_stores(&corrupt, stopper, before_restart).await {
         Ok(Some(stores)) => stores,
         Ok(None) => return Ok(()),
         Err(error) => {
@@ -173,7 +167,6 @@ fn lock_directory(data: &Path) -> Result<DataDir> {
 /// `failed_read` is the one that has made this process restart, if any.
 async fn open_stores(
     corrupt: &Corrupt<'_>,
-    options: &Options,
     stopper: &Arc<Stopper>,
     mut failed_read: Option<(Part, Fault)>,
 ) -> Result<Option<Stores>> {
@@ -185,8 +178,7 @@ async fn open_stores(
     // If the log is corrupt, the state is opened early, so that other replicas can fetch it during the repair.
     let mut state = None;
     let (identity, mut log) = loop {
-        let fault = match unless_corrupt(data, Part::Log, &mut failed_read, open_log(corrupt, options, stopper)).await?
-        {
+        let fault = match unless_corrupt(data, Part::Log, &mut failed_read, open_log(corrupt, stopper)).await? {
             Ok(Some(opened)) => break opened,
             Ok(None) => return Ok(None),
             Err(fault) => fault,
@@ -237,13 +229,9 @@ async fn unless_corrupt<T>(
 
 /// Loads the identity and opens the log. With a new directory, it first waits until the replica joins a cluster, and
 /// returns `None` if the shutdown comes first.
-async fn open_log(
-    corrupt: &Corrupt<'_>,
-    options: &Options,
-    stopper: &Arc<Stopper>,
-) -> Result<Option<(Identity, LogStore)>> {
+async fn open_log(corrupt: &Corrupt<'_>, stopper: &Arc<Stopper>) -> Result<Option<(Identity, LogStore)>> {
     let Corrupt { data, listeners, tls, auth, restorer, shutdown, .. } = *corrupt;
-    let mut identity = Identity::establish(data, options.id, options.bootstrap.as_ref())?;
+    let mut identity = Identity::establish(data, corrupt.id)?;
     if identity.cluster_id.is_none() {
         let joined = joining::wait(listeners, tls, auth, restorer, identity, data.to_owned(), shutdown).await?;
         let Some(joined) = joined else { return Ok(None) };
@@ -366,7 +354,8 @@ mod tests {
     async fn the_identity_names_a_log_only_after_that_log_has_its_owner() {
         let directory = tempfile::tempdir().unwrap();
         let data = directory.path();
-        let mut identity = Identity::establish(data, 1, Some(&"c".parse().unwrap())).unwrap();
+        let mut identity = Identity::establish(data, 1).unwrap();
+        identity.join(data, "c".parse().unwrap()).unwrap();
         let open = || LogStore::open(&data.join(LOG_DIRECTORY), |_| {}).unwrap();
         let failed = open();
         failed.fail(Fault::corrupt("no write succeeds"));

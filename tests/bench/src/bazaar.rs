@@ -57,8 +57,9 @@ impl Bazaar {
         let wrapper = child::wrapper(None);
         let wrapper: Vec<&str> = wrapper.iter().map(String::as_str).collect();
         for name in cluster.names() {
-            cluster.launch_wrapped(&wrapper, name, true)?;
+            cluster.launch_wrapped(&wrapper, name)?;
         }
+        cluster.init().await?;
         cluster.wait_all_ready().await?;
         let port = cluster.url().parse::<reqwest::Url>()?.port().context("the frontend has no port")?;
         Ok(Self { cluster, _disks, _near: zones::near_clients(port)? })

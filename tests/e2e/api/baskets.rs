@@ -170,7 +170,7 @@ async fn a_return_has_the_price_and_the_account_of_its_order() -> Result<()> {
     let part = |key, quantity: u64| keyed(cluster, "/orders/1/returns", key).json(&json!({"quantity": quantity}));
     let foreign = part("part", 2).header("x-cluster-id", "another");
     expect_error(foreign, ErrorKind::WrongCluster, "the order number belongs to another cluster").await?;
-    let order = data(part("part", 2).header("x-cluster-id", "test-cluster")).await?;
+    let order = data(part("part", 2).header("x-cluster-id", cluster.created_id())).await?;
     let fields = ["type", "price", "returns", "account"].map(|field| &order[field]);
     assert_eq!(json!(fields), json!(["sell", price, 1, basket["account"]]));
     // This is what a retry looks like after a restore.

@@ -29,8 +29,9 @@ async fn reading_all_stocks_leaves_the_thread_of_heartbeats_and_leases_free() ->
     let mut cluster = Cluster::prepare("")?;
     cluster.write_stocks((0..STOCKS_MAX).map(|number| (format!("S{number}"), 15.99, 1_000)))?;
     for name in cluster.names() {
-        cluster.launch(name, true)?;
+        cluster.launch(name)?;
     }
+    cluster.init().await?;
     // Wait in steps, because a single wait for all of them would time out on a slow machine.
     for stock in (0..STOCKS_MAX).step_by(5_000).map(|number| format!("S{number}")) {
         wait_until(format!("{stock} is listed"), || async { cluster.stock(&stock).await.ok() }).await?;

@@ -77,7 +77,8 @@ async fn open_streams_and_caches_start_over_after_a_restore() -> Result<()> {
     let ended = format!("{ended:#}");
     ensure!(ended.contains("the stream ended") || ended.contains("reading a body from connection"), "{ended}");
     // The new cluster has an order with this number too.
-    let again = client.get(format!("{orders}/stream")).header("Last-Event-ID", "5@test-cluster");
+    let old_order = format!("5@{}", cluster.created_id());
+    let again = client.get(format!("{orders}/stream")).header("Last-Event-ID", &old_order);
     let keys = Followed::of(again).await?.until("new-3").await?;
     ensure!(keys == ["reset", "kept-1", "kept-2", "new-1", "new-2", "new-3"], "{keys:?}");
     wait_until("all orders are shown", || async { shown.output().contains("new-3").then_some(()) }).await?;
@@ -103,12 +104,11 @@ async fn open_streams_and_caches_start_over_after_a_restore() -> Result<()> {
         .await?;
     buy(&orders, &new_etag, "new").await?.error_for_status()?;
 
-    for arguments in [&["order", "5@test-cluster"][..], &["orders", "--after", "5@test-cluster"]] {
+    for arguments in [&["order", &old_order][..], &["orders", "--after", &old_order]] {
         let error = refusal(&cluster, 5, &[arguments, &["--url", &cluster.url()]].concat())?;
-        ensure!(error.contains("belongs to cluster test-cluster"), "{error}");
+        ensure!(error.contains(&format!("belongs to cluster {}", cluster.created_id())), "{error}");
     }
-    let resumed =
-        cluster.run_bazaar("resumed", &["orders", "--follow", "--after", "5@test-cluster", "--limit", "1"]).await?;
+    let resumed = cluster.run_bazaar("resumed", &["orders", "--follow", "--after", &old_order, "--limit", "1"]).await?;
     ensure!(resumed.contains("kept-1") && resumed.contains("--after 1@restored-"), "{resumed}");
     cluster.check(None).await.map(drop)
 }
@@ -158,7 +158,7 @@ async fn backup_overwrites_no_file_and_restore_rejects_corrupt_backups() -> Resu
     flipped[whole.len() / 2] ^= 0x10;
     for (bytes, word) in [(&flipped[..], "corrupt"), (&whole[..whole.len() / 2], "truncated")] {
         fs::write(&elsewhere, bytes)?;
-        let restore = ["restore", text(&elsewhere)?, "--discard-orders", "test-cluster"];
+        let restore = ["restore", text(&elsewhere)?, "--discard-orders", &cluster.created_id()];
         for arguments in [&["backup", "inspect", text(&elsewhere)?][..], &restore] {
             let error = refusal(&cluster, 1, arguments)?;
             ensure!(error.contains(word) && error.contains("elsewhere"), "{error}");
@@ -168,7 +168,13 @@ async fn backup_overwrites_no_file_and_restore_rejects_corrupt_backups() -> Resu
             .await?;
     }
     for wrong in [&[][..], &["--discard-orders", "unknown"]] {
-        cluster.run_refused(&[&["restore", backup], wrong].concat(), 5, "add: --discard-orders test-cluster").await?;
+        cluster
+            .run_refused(
+                &[&["restore", backup], wrong].concat(),
+                5,
+                &format!("add: --discard-orders {}", cluster.created_id()),
+            )
+            .await?;
     }
     ensure!(starts().await? == [1, 1], "a refused restore has stopped a replica");
     Ok(())
@@ -181,7 +187,7 @@ async fn a_majority_restores_a_rerun_keeps_later_trades_and_the_status_replaces_
     cluster.run_bazaar("backup", &["backup", text(&file)?]).await?;
     trade(&cluster, "buy", &["lost-1", "lost-2"]).await?;
     cluster.kill(Name::Replica(3));
-    let restore = ["restore", text(&file)?, "--discard-orders", "test-cluster"];
+    let restore = ["restore", text(&file)?, "--discard-orders", &cluster.created_id()];
     let said = cluster.run_bazaar("first", &restore).await?;
     ensure!(said.contains("set aside 2 orders") && said.contains("replica 3 is down"), "{said}");
     let said = cluster.run_bazaar("early-rerun", &restore).await?;
@@ -189,13 +195,15 @@ async fn a_majority_restores_a_rerun_keeps_later_trades_and_the_status_replaces_
     ensure!(said.contains("stop the clients and add: --discard-orders restored-"), "{said}");
     trade(&cluster, "buy", &["kept"]).await?;
 
-    cluster.launch(Name::Replica(3), false)?;
-    cluster.wait_status("members replace 3 --discard-orders test-cluster").await?;
+    cluster.launch(Name::Replica(3))?;
+    cluster.wait_status(&format!("members replace 3 --discard-orders {}", cluster.created_id())).await?;
     let said = cluster.run_bazaar("rerun", &restore).await?;
     ensure!(said.contains("nothing changed") && said.contains("replica 3 missed the restore"), "{said}");
     ensure!(said.contains("a restore undoes") && said.contains("to restore the backup again"), "{said}");
-    cluster.run_refused(&["members", "replace", "3"], 5, "add: --discard-orders test-cluster").await?;
-    cluster.run_bazaar("replace", &["members", "replace", "3", "--discard-orders", "test-cluster"]).await?;
+    cluster
+        .run_refused(&["members", "replace", "3"], 5, &format!("add: --discard-orders {}", cluster.created_id()))
+        .await?;
+    cluster.run_bazaar("replace", &["members", "replace", "3", "--discard-orders", &cluster.created_id()]).await?;
     cluster.wait_status("Healthy").await?;
     ensure!(cluster.all_orders().await?.iter().map(|order| &order["key"]).eq(["kept"].iter()));
     cluster.check(None).await.map(drop)
@@ -210,11 +218,14 @@ async fn replicas_whose_logs_are_all_corrupt_restore_to_identical_states() -> Re
     REPLICAS.into_iter().for_each(|id| cluster.kill(Name::Replica(id)));
     for id in REPLICAS {
         fs::remove_dir_all(cluster.data(Name::Replica(id)).join("raft"))?;
-        cluster.launch(Name::Replica(id), false)?;
+        cluster.launch(Name::Replica(id))?;
         cluster.wait_role(id, "joining").await?;
     }
-    cluster.run_refused(&["restore", text(&file)?], 5, "add: --discard-orders test-cluster").await?;
-    let said = cluster.run_bazaar("restore", &["restore", text(&file)?, "--discard-orders", "test-cluster"]).await?;
+    cluster
+        .run_refused(&["restore", text(&file)?], 5, &format!("add: --discard-orders {}", cluster.created_id()))
+        .await?;
+    let said =
+        cluster.run_bazaar("restore", &["restore", text(&file)?, "--discard-orders", &cluster.created_id()]).await?;
     ensure!(said.contains("cannot be counted"), "{said}");
     cluster.run_bazaar("basket", &["basket", "new", "buy", "S1", "1"]).await?;
     cluster.check_identical_state().await
@@ -291,7 +302,8 @@ async fn a_backup_goes_through_a_pipe_and_fails_if_it_cannot_be_written() -> Res
     ensure!(refused.out.trim() == "0 5", "{refused:?}");
     // Like a large upload, this one takes longer than any ordinary request may.
     let slowly = "{ head -c 10240; sleep 13; cat; }";
-    let piped = shell(&format!(r#""$0" backup - | {slowly} | "$0" restore - --discard-orders test-cluster"#))?;
+    let piped =
+        shell(&format!(r#""$0" backup - | {slowly} | "$0" restore - --discard-orders {}"#, cluster.created_id()))?;
     ensure!(piped.status.success() && piped.out.contains("restored 2 orders"), "{piped:?}");
     for line in [r#""$0" backup - >/dev/full"#, r#"exec > >(:); wait $!; "$0" backup -"#] {
         let failed = shell(line)?;
@@ -364,7 +376,7 @@ async fn after_a_recovery_at_other_addresses_every_request_gets_its_first_respon
     let file = new.directory().join("recovered.backup");
     let said = new.run_bazaar("recover", &["recover", text(&one)?, text(&two)?, "--to", text(&file)?]).await?;
     ensure!(said.contains("recovered 2 orders") && said.contains("nothing is missing"), "{said}");
-    let restore = ["restore", text(&file)?, "--discard-orders", "test-cluster", "--token"];
+    let restore = ["restore", text(&file)?, "--discard-orders", &new.created_id(), "--token"];
     new.run_refused(&[&restore[..], &["till"]].concat(), 5, "lacks the scope 'admin'").await?;
     new.run_bazaar("restore", &[&restore[..], &["boss"]].concat()).await?;
     let after = responses(&new).await?;

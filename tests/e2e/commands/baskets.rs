@@ -218,7 +218,7 @@ async fn check_passes_while_holds_expire_and_fails_for_a_wrong_position_or_hold(
 
 async fn start_again(cluster: &mut Cluster) -> Result<()> {
     for name in cluster.names() {
-        cluster.launch(name, false)?;
+        cluster.launch(name)?;
     }
     cluster.wait_all_ready().await
 }

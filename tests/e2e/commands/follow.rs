@@ -69,7 +69,7 @@ async fn a_stopped_replica_has_the_same_log_and_a_running_one_cannot_be_read() -
     for field in ["applied", "committed"] {
         ensure!(stopped[field]["index"].as_u64() > Some(0), "{field}: {stopped}");
     }
-    ensure!(stopped["vote"]["term"].as_u64() > Some(0) && stopped["cluster_id"] == "test-cluster", "{stopped}");
+    ensure!(stopped["vote"]["term"].as_u64() > Some(0) && stopped["cluster_id"] == cluster.created_id(), "{stopped}");
     cluster.restart(Name::Replica(2)).await?;
     cluster.check(None).await?;
     Ok(())

@@ -123,12 +123,13 @@ fn a_process_that_was_started_by_hand_counts_as_running_and_gets_no_signal() -> 
 }
 
 #[test]
-fn a_start_fails_beside_the_frontend_of_another_cluster_and_names_it() -> Result<()> {
+fn a_start_creates_no_cluster_beside_a_frontend_that_remembers_another() -> Result<()> {
     let commands = r#"
         by_hand frontend; bazaar ready --wait-s 60
         c reset --yes 2>&1 | grep "frontend is running (pid $!)"
         if c start 2>said; then exit 1; fi
-        grep "frontend belongs to another cluster; restart it by hand (pid $!)" said"#;
+        grep "frontend was started by hand (pid $!)" said; grep 'has run here' said
+        kill $!; wait $!; c start"#;
     succeeds(&Local::start()?, commands).map(drop)
 }
 

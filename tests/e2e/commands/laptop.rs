@@ -96,6 +96,34 @@ fn a_reset_asks_first_and_deletes_only_the_clusters_own_files() -> Result<()> {
 }
 
 #[test]
+fn a_start_creates_no_second_cluster_while_anything_remembers_the_first() -> Result<()> {
+    let notes = ["bootstrapped", "cluster-id"];
+    for (also_lost, reason) in [(&["catalog"][..], "bazaar cluster reset"), (&notes, "has run here")] {
+        let cluster = Local::start()?;
+        buy(&cluster)?;
+        cluster.succeeds(&["stop"])?;
+        for name in ["replica-1", "replica-2", "replica-3"].iter().chain(also_lost) {
+            fs::rename(cluster.data().join(name), cluster.prepared.directory().join(name))?;
+        }
+        check_reason(&cluster.fails(&["start"])?, reason)?;
+        ensure!((1..=3).all(|id| !cluster.data().join(format!("replica-{id}/raft")).exists()), "it has a cluster");
+    }
+    Ok(())
+}
+
+#[test]
+fn a_start_finds_the_cluster_that_an_interrupted_one_has_created() -> Result<()> {
+    let cluster = Local::start()?;
+    buy(&cluster)?;
+    cluster.succeeds(&["stop"])?;
+    let id = fs::read_to_string(cluster.data().join("cluster-id"))?;
+    ["bootstrapped", "cluster-id"].iter().try_for_each(|note| fs::remove_file(cluster.data().join(note)))?;
+    cluster.succeeds(&["start"])?;
+    ensure!(buy(&cluster)? == 2 && fs::read_to_string(cluster.data().join("cluster-id"))? == id);
+    Ok(())
+}
+
+#[test]
 fn the_ports_of_the_replicas_can_change() -> Result<()> {
     let ports = Ports::take()?;
     let cluster = Local::start()?;

@@ -94,8 +94,9 @@ async fn a_removed_stock_stays_removed_after_a_restart_and_continues_when_it_is_
 async fn a_trade_with_the_key_of_an_initial_listing_does_not_prevent_it() -> Result<()> {
     let mut cluster = Cluster::prepare("")?;
     for name in cluster.names().filter(|name| *name != Name::Catalog) {
-        cluster.launch(name, true)?;
+        cluster.launch(name)?;
     }
+    cluster.init().await?;
     wait_until("the key has an outcome", || async {
         cluster
             .trade("initial-listing:S1", "S1", "buy", 1)

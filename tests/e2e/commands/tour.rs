@@ -133,7 +133,7 @@ async fn in_another_kind_of_cluster_the_user_kills_and_starts_the_replicas() -> 
             let replica = Name::Replica(rest.split(' ').next().context("no replica is named")?.parse()?);
             match verb {
                 "kill" => cluster.kill(replica),
-                _ => cluster.launch(replica, false)?,
+                _ => cluster.launch(replica)?,
             }
             done += 1;
         }

@@ -34,7 +34,7 @@ async fn without_a_quorum_a_corrupt_replica_says_why_it_waits_and_keeps_its_file
     flip(&file, |bytes| bytes / 2)?;
     let corrupt = fs::read(&file)?;
     cluster.run_refused(&["log", "--data", &data.to_string_lossy()], 1, "was synced up to").await?;
-    cluster.launch(Name::Replica(2), false)?;
+    cluster.launch(Name::Replica(2))?;
     cluster.wait_status("Unavailable").await?;
     let status =
         cluster.wait_status("the repair is blocked until the other replicas have a leader and a quorum").await?;
@@ -57,7 +57,7 @@ async fn after_three_repairs_a_replica_waits_for_the_operator() -> Result<()> {
     for number in 1..=4 {
         cluster.kill(Name::Replica(1));
         fs::remove_dir_all(data.join("raft"))?;
-        cluster.launch(Name::Replica(1), false)?;
+        cluster.launch(Name::Replica(1))?;
         if number < 4 {
             repaired(&cluster, 1, number).await?;
         }
@@ -74,7 +74,7 @@ fn go_back(cluster: &mut Cluster, name: Name) -> Result<()> {
     let data = cluster.data(name);
     fs::remove_dir_all(&data)?;
     copy_directory(&data.with_extension("old"), &data)?;
-    cluster.launch(name, false)
+    cluster.launch(name)
 }
 
 async fn keep_copy(cluster: &mut Cluster, name: Name) -> Result<()> {
@@ -153,7 +153,7 @@ async fn corruption_that_nobody_reads_is_found_by_the_scrub() -> Result<()> {
         let name = Name::Replica(id);
         stop_and_compact(&mut cluster, id).await?;
         flip(&largest(&cluster.data(name).join(directory), "0", ".sst")?, |bytes| bytes / 3)?;
-        cluster.launch(name, false)?;
+        cluster.launch(name)?;
         let reason = repaired(&cluster, id, 1).await?;
         ensure!(reason.contains("Corruption"), "{reason}");
     }
@@ -179,7 +179,7 @@ async fn a_replica_with_other_orders_stops_serving_until_it_is_replaced() -> Res
     // This persists across a restart.
     for _ in 0..2 {
         cluster.kill(name);
-        cluster.launch(name, false)?;
+        cluster.launch(name)?;
         cluster.wait_status("replace the replica; see: bazaar members replace --help").await?;
         cluster.wait_status("cannot lose another replica; replica 1 has different orders than the majority").await?;
     }
@@ -209,7 +209,7 @@ async fn a_replica_keeps_orders_that_the_majority_has_forgotten() -> Result<()> 
     go_back(&mut cluster, forgetful)?;
     cluster.restart(behind).await?;
     cluster.leader().await?;
-    cluster.launch(observer, false)?;
+    cluster.launch(observer)?;
     cluster.wait_status(&format!("it has {orders} orders; keep")).await?;
     ensure!(!cluster.data(observer).join("corrupt-1").exists());
     Ok(())

@@ -42,7 +42,7 @@ async fn init_after_a_late_mount_leaves_the_old_cluster_intact() -> Result<()> {
         let disk = cluster.data(name).with_extension("disk");
         fs::rename(cluster.data(name), &disk)?;
         disks.push((contents(&disk)?, disk));
-        cluster.launch(name, false)?;
+        cluster.launch(name)?;
         cluster.wait_alive(name).await?;
     }
     cluster.wait_status("no cluster yet").await?;
@@ -59,7 +59,7 @@ async fn init_after_a_late_mount_leaves_the_old_cluster_intact() -> Result<()> {
         ensure!(contents(disk)? == *before, "{name} has changed {}", disk.display());
     }
     drop(init);
-    cluster.names().try_for_each(|name| cluster.launch(name, false))?;
+    cluster.names().try_for_each(|name| cluster.launch(name))?;
     cluster.wait_all_ready().await?;
     cluster.check(Some(&records)).await.map(drop)
 }

@@ -9,7 +9,7 @@ use bazaar_harness::{
 use bazaar_protocol::ErrorKind;
 use bazaar_runtime::storage::data_dir::DataDir;
 
-use super::{SMALL_SNAPSHOTS, check_the_rest, purged, refusal, refusal_of, repaired, trade};
+use super::{SMALL_SNAPSHOTS, check_the_rest, purged, refusal, repaired, trade};
 
 #[tokio::test]
 async fn a_lost_state_or_checkpoint_is_restored_and_losing_both_needs_a_repair() -> Result<()> {
@@ -31,7 +31,7 @@ async fn a_lost_state_or_checkpoint_is_restored_and_losing_both_needs_a_repair()
     for lost in ["state", "snapshots"] {
         fs::remove_dir_all(data.join(lost))?;
     }
-    cluster.launch(Name::Replica(id), false)?;
+    cluster.launch(Name::Replica(id))?;
     let reason = repaired(&cluster, id, 1).await?;
     ensure!(reason.contains("ends at log index 0, but the log starts after index"), "{reason}");
     cluster.check(Some(&records)).await.map(drop)
@@ -53,14 +53,15 @@ async fn an_identity_that_is_lost_or_contradicts_the_log_needs_a_repair() -> Res
     let mut cluster = Cluster::start().await?;
     let records = trade(&cluster, "20").await?;
     let file = cluster.data(Name::Replica(2)).join("identity.json");
-    let changes = [Some(("\"replica_id\": 2", "\"replica_id\": 3")), Some(("\"test-cluster\"", "null")), None];
+    let quoted_id = format!("\"{}\"", cluster.created_id());
+    let changes = [Some(("\"replica_id\": 2", "\"replica_id\": 3")), Some((quoted_id.as_str(), "null")), None];
     for (number, change) in (1..).zip(changes) {
         cluster.kill(Name::Replica(2));
         match change {
             Some((from, to)) => fs::write(&file, fs::read_to_string(&file)?.replace(from, to))?,
             None => fs::remove_file(&file)?,
         }
-        cluster.launch(Name::Replica(2), false)?;
+        cluster.launch(Name::Replica(2))?;
         let reason = repaired(&cluster, 2, number).await?;
         ensure!(reason.contains("identity.json"), "{reason}");
     }
@@ -70,15 +71,7 @@ async fn an_identity_that_is_lost_or_contradicts_the_log_needs_a_repair() -> Res
 #[tokio::test]
 async fn the_directory_of_another_cluster_is_refused() -> Result<()> {
     let mut one = Cluster::start().await?;
-    let mut other = Cluster::prepare("")?;
-    for name in one.names() {
-        let named: &[&str] = match name {
-            Name::Replica(_) => &["env", "BAZAAR_ORDER_BOOTSTRAP=other-cluster"],
-            _ => &[],
-        };
-        other.launch_wrapped(named, name, false)?;
-    }
-    other.wait_all_ready().await?;
+    let mut other = Cluster::start().await?;
     let ours = trade(&one, "50").await?;
     let theirs = trade(&other, "50").await?;
     let id = one.follower().await?;
@@ -93,12 +86,10 @@ async fn the_directory_of_another_cluster_is_refused() -> Result<()> {
         fs::remove_dir_all(from)?;
     }
     let error = refusal(&mut one, id).await?;
-    ensure!(error.contains("belongs to cluster other-cluster"), "{error}");
+    ensure!(error.contains(&format!("belongs to cluster {}", other.created_id())), "{error}");
     ensure!(error.contains("use that cluster's configuration or another data directory"), "{error}");
     let error = refusal(&mut other, id).await?;
-    ensure!(error.contains("belongs to cluster test-cluster"), "{error}");
-    let error = refusal_of(&mut one, id, true).await?;
-    ensure!(error.contains("cannot be bootstrapped into test-cluster"), "{error}");
+    ensure!(error.contains(&format!("belongs to cluster {}", one.created_id())), "{error}");
     for (from, to) in [(&here, &aside), (&there, &here), (&aside, &there)] {
         copy_directory(from, to)?;
         fs::remove_dir_all(from)?;
@@ -109,7 +100,7 @@ async fn the_directory_of_another_cluster_is_refused() -> Result<()> {
     other.check(Some(&theirs)).await.map(drop)
 }
 
-/// A cluster is bootstrapped again at the same addresses. Its members reject a replica with the old cluster's data.
+/// A cluster is created again at the same addresses. Its members reject a replica with the old cluster's data.
 #[tokio::test]
 async fn a_replica_with_data_of_an_earlier_cluster_is_rejected() -> Result<()> {
     let mut cluster = Cluster::start().await?;
@@ -123,24 +114,22 @@ async fn a_replica_with_data_of_an_earlier_cluster_is_rejected() -> Result<()> {
         fs::remove_dir_all(cluster.data(name))?;
     }
     fs::remove_file(cluster.directory().join("acknowledged"))?;
-    for name in cluster.names() {
-        cluster.launch_wrapped(&["env", "BAZAAR_ORDER_BOOTSTRAP=begun-anew"], name, false)?;
-    }
-    cluster.wait_all_ready().await?;
+    let earlier = cluster.created_id();
+    cluster.launch_all().await?;
     cluster.kill(name);
     let new = cluster.directory().join("new");
     fs::rename(cluster.data(name), &new)?;
     fs::rename(&before, cluster.data(name))?;
     fs::write(cluster.data(name).with_extension("log"), "")?;
-    cluster.launch(name, false)?;
+    cluster.launch(name)?;
     let health = format!("{}/health", cluster.url_of(name));
     wait_until("the replica responds", || async { cluster.get(&health).await.ok() }).await?;
     trade(&cluster, "100").await?;
     let (_, found) = cluster.get(&health).await?;
-    ensure!(found["data"]["role"] != "leader" && found["data"]["cluster_id"] == "test-cluster", "{found}");
+    ensure!(found["data"]["role"] != "leader" && found["data"]["cluster_id"] == earlier, "{found}");
     wait_until("the other replicas reject it", || async {
         let log = cluster.process(name).ok()?.output();
-        log.contains("belongs to cluster begun-anew, not to test-cluster").then_some(())
+        log.contains(&format!("belongs to cluster {}, not to {earlier}", cluster.created_id())).then_some(())
     })
     .await?;
     cluster.kill(name);
@@ -185,12 +174,12 @@ async fn a_wiped_voter_cannot_lose_an_acknowledged_order() -> Result<()> {
     cluster.kill(Name::Replica(leader));
     cluster.kill(Name::Replica(wiped));
     fs::remove_dir_all(cluster.data(Name::Replica(wiped)))?;
-    cluster.launch(Name::Replica(wiped), false)?;
-    cluster.launch(Name::Replica(without), false)?;
+    cluster.launch(Name::Replica(wiped))?;
+    cluster.launch(Name::Replica(without))?;
     // Only the trades that must fail get a short deadline.
     let frontend = Name::Frontend(1);
     cluster.kill(frontend);
-    cluster.launch_wrapped(&["env", "BAZAAR_FRONTEND_TRADE_DEADLINE_MS=1000"], frontend, false)?;
+    cluster.launch_wrapped(&["env", "BAZAAR_FRONTEND_TRADE_DEADLINE_MS=1000"], frontend)?;
     let readyz = format!("{}/readyz?trading=true", cluster.url());
     wait_until("the frontend has noticed the loss of the quorum", || async {
         cluster.get(&readyz).await.ok().filter(|(_, body)| body["error"]["kind"] == "no_quorum")

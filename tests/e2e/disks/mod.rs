@@ -142,14 +142,10 @@ async fn repaired(cluster: &Cluster, id: u64, number: u32) -> Result<String> {
 
 /// Starts a replica that must refuse to start; returns its error message.
 async fn refusal(cluster: &mut Cluster, id: u64) -> Result<String> {
-    refusal_of(cluster, id, false).await
-}
-
-async fn refusal_of(cluster: &mut Cluster, id: u64, bootstrap: bool) -> Result<String> {
     let name = Name::Replica(id);
     // Ignore messages from earlier runs.
     fs::write(cluster.data(name).with_extension("log"), "")?;
-    cluster.launch(name, bootstrap)?;
+    cluster.launch(name)?;
     exit_error(cluster, id, &[1]).await
 }
 

@@ -15,7 +15,7 @@ fn open(cluster: &Cluster, id: u64, part: &str) -> Result<DB> {
 
 /// Starts a replica, which must stay up, say that it is too old, and move nothing.
 async fn must_be_outdated(cluster: &mut Cluster, id: u64, reason: &str) -> Result<()> {
-    cluster.launch(Name::Replica(id), false)?;
+    cluster.launch(Name::Replica(id))?;
     let status = cluster.wait_status(&format!("upgrade replica-{id}")).await?;
     let status = status.split_whitespace().collect::<Vec<_>>().join(" ");
     ensure!(status.contains(reason) && status.contains("outdated") && !status.contains("corrupt"), "{status}");
@@ -35,7 +35,7 @@ async fn a_replica_with_an_unknown_column_family_waits_and_loses_nothing() -> Re
 
         cluster.stop(Name::Replica(1)).await?;
         open(&cluster, 1, part)?.drop_cf("later")?;
-        cluster.launch(Name::Replica(1), false)?;
+        cluster.launch(Name::Replica(1))?;
         cluster.wait_status("Healthy").await?;
     }
     cluster.check(None).await.map(drop)
@@ -65,7 +65,7 @@ async fn a_replica_that_meets_an_unknown_operation_waits_until_its_next_start() 
     let db = open(&cluster, 1, "raft")?;
     db.put_cf(db.cf_handle("log").context("no log")?, index, known)?;
     drop(db);
-    cluster.launch(Name::Replica(1), false)?;
+    cluster.launch(Name::Replica(1))?;
     cluster.wait_status("Healthy").await.map(drop)
 }
 
@@ -85,7 +85,7 @@ async fn replicas_that_are_all_too_old_for_their_data_restore_a_backup() -> Resu
     for id in REPLICAS {
         must_be_outdated(&mut cluster, id, "but this binary supports").await?;
     }
-    cluster.run_refused(&["restore", &file], 5, "add: --discard-orders test-cluster").await?;
-    cluster.run_bazaar("restore", &["restore", &file, "--discard-orders", "test-cluster"]).await?;
+    cluster.run_refused(&["restore", &file], 5, &format!("add: --discard-orders {}", cluster.created_id())).await?;
+    cluster.run_bazaar("restore", &["restore", &file, "--discard-orders", &cluster.created_id()]).await?;
     cluster.run_bazaar("order", &["order", "--key", "kept", "--url", &cluster.url()]).await.map(drop)
 }

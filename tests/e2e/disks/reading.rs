@@ -133,7 +133,7 @@ async fn a_log_that_stays_unreadable_at_the_start_is_replaced() -> Result<()> {
     cluster.kill(name);
     make_unreadable(&cluster.data(name).join("synced"))?;
     let failing_since = Instant::now();
-    cluster.launch(name, false)?;
+    cluster.launch(name)?;
     repaired(&cluster, 1, 1).await?;
     ensure!(failing_since.elapsed() >= BAD_BLOCK_AFTER, "a brief outage would cost the replica its vote");
     cluster.check(None).await.map(drop)

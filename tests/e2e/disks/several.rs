@@ -79,7 +79,7 @@ async fn break_all_states(cluster: &mut Cluster) -> Result<()> {
         cluster.kill(name);
         fs::write(cluster.data(name).join("state/CURRENT"), "nonsense")?;
     }
-    REPLICAS.into_iter().try_for_each(|id| cluster.launch(Name::Replica(id), false))
+    REPLICAS.into_iter().try_for_each(|id| cluster.launch(Name::Replica(id)))
 }
 
 #[tokio::test]
@@ -139,7 +139,7 @@ async fn two_intact_logs_and_the_state_of_the_third_replica_are_enough() -> Resu
         }
     }
     for id in REPLICAS {
-        cluster.launch(Name::Replica(id), false)?;
+        cluster.launch(Name::Replica(id))?;
     }
     for id in REPLICAS {
         repaired(&cluster, id, 1).await?;
@@ -161,7 +161,7 @@ async fn a_leader_whose_only_follower_needs_its_corrupt_snapshot_takes_the_state
     cluster.stop(Name::Replica(2)).await?;
     fs::remove_dir_all(cluster.data(Name::Replica(2)).join("raft"))?;
     for id in [1, 2] {
-        cluster.launch(Name::Replica(id), false)?;
+        cluster.launch(Name::Replica(id))?;
     }
     for id in [2, 3] {
         repaired(&cluster, id, 1).await?;
@@ -200,7 +200,7 @@ async fn deleting_the_files_named_log_on_all_replicas_loses_nothing() -> Result<
     trade(&cluster, "20").await?;
     cluster.kill_all()?;
     for name in cluster.names() {
-        cluster.launch(name, false)?;
+        cluster.launch(name)?;
     }
     cluster.wait_all_ready().await?;
     cluster.check(Some(&records)).await.map(drop)
@@ -241,7 +241,7 @@ async fn a_quorum_that_acknowledges_heartbeats_but_stores_nothing_is_reported_as
     let incoming = cluster.data(Name::Replica(1)).join("incoming");
     fs::remove_dir_all(&incoming)?;
     fs::write(&incoming, "")?;
-    cluster.launch(Name::Replica(1), false)?;
+    cluster.launch(Name::Replica(1))?;
     cluster.wait_status("cannot send a snapshot to replica 1").await?;
     cluster.kill(Name::Replica(2));
     let status = cluster.wait_status("but no quorum stores new trades").await?;

@@ -175,7 +175,7 @@ impl Table {
         let set_aside = cluster.data(Name::Replica(VICTIM)).join("corrupt-1");
         let last = Name::Replica(if cell.others == Others::Healthy { VICTIM } else { LEADER });
         for name in cluster.names().filter(|name| *name != last) {
-            cluster.launch(name, false)?;
+            cluster.launch(name)?;
         }
         // If the victim helps elect a leader that is missing orders, this trade reuses one of their numbers.
         let traded = wait_until("the cluster trades, or the victim reports its corruption", || async {
@@ -188,7 +188,7 @@ impl Table {
         });
         let traded = traded.await?;
         ensure!(!set_aside.join("identity.json").exists(), "the victim gave up its log without a quorum");
-        cluster.launch(last, false)?;
+        cluster.launch(last)?;
         cluster.wait_scrubbed(VICTIM).await?;
         cluster.wait_status("Healthy").await?;
         // The leader serves the reads, so this checks the victim's own copy.

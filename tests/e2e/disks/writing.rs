@@ -19,7 +19,7 @@ async fn limit_file_size(leads: bool) -> Result<()> {
     cluster.stop(Name::Replica(id)).await?;
     // The unit is 512 or 1,024 bytes. If the signal is ignored, the write returns an error.
     let limited = ["sh", "-c", "trap '' XFSZ; ulimit -f 200; exec \"$@\"", "sh"];
-    cluster.launch_wrapped(&limited, Name::Replica(id), false)?;
+    cluster.launch_wrapped(&limited, Name::Replica(id))?;
     cluster.wait_ready(Name::Replica(id)).await?;
     if leads {
         cluster.transfer(id).await?;
@@ -113,7 +113,7 @@ async fn a_replica_whose_disk_fails_runs_no_exit_handlers() -> Result<()> {
     cluster.stop(name).await?;
     // Makes the GNU loader log when it runs constructors and destructors.
     let report = cluster.directory().join("loader").display().to_string();
-    cluster.launch_wrapped(&["env", "LD_DEBUG=libs", &format!("LD_DEBUG_OUTPUT={report}")], name, false)?;
+    cluster.launch_wrapped(&["env", "LD_DEBUG=libs", &format!("LD_DEBUG_OUTPUT={report}")], name)?;
     cluster.wait_ready(name).await?;
     let report = format!("{report}.{}", cluster.process(name)?.id());
     cluster.shim()?.fail_syncs(name, true)?;

@@ -147,8 +147,9 @@ async fn a_catalog_restores_100_000_deleted_stocks() -> Result<()> {
     };
     fs::write(cluster.directory().join("stocks.toml"), (0..LISTED).map(stock).collect::<String>())?;
     for name in cluster.names() {
-        cluster.launch(name, true)?;
+        cluster.launch(name)?;
     }
+    cluster.init().await?;
     // Wait in steps, because a single wait for all of them would time out on a slow machine.
     for stock in (0..LISTED).step_by(5_000).map(|number| format!("S{number}")) {
         wait_until(format!("{stock} is listed"), || async { cluster.stock(&stock).await.ok() }).await?;
@@ -190,7 +191,7 @@ async fn without_a_quorum_only_stale_reads_succeed() -> Result<()> {
     ensure!(status == StatusCode::OK && consistency.as_deref() == Some("stale"));
 
     cluster.kill(FIRST);
-    let binary_arguments = cluster.arguments(FIRST, false).1;
+    let binary_arguments = cluster.arguments(FIRST).1;
     let log = cluster.directory().join("stale-ok.log");
     let lenient = bazaar_harness::process::Process::start_wrapped(
         &["env", "BAZAAR_FRONTEND_READ_CONSISTENCY=stale-ok"],

@@ -37,7 +37,7 @@ async fn acknowledged_orders_survive_kill_9_of_all_processes_at_once() -> Result
     cluster.kill_all()?;
     let records = clients.kill();
     for name in cluster.names() {
-        cluster.launch(name, false)?;
+        cluster.launch(name)?;
     }
     cluster.wait_all_ready().await?;
     ensure!(std::fs::read_to_string(&records)?.lines().count() >= 1_000, "the workload's records are incomplete");
@@ -91,7 +91,7 @@ async fn a_wiped_replica_waits_to_join_and_does_not_vote() -> Result<()> {
     let wiped = REPLICAS.into_iter().find(|id| *id != leader).context("there is no follower")?;
     cluster.kill(Name::Replica(wiped));
     std::fs::remove_dir_all(cluster.data(Name::Replica(wiped)))?;
-    cluster.launch(Name::Replica(wiped), false)?;
+    cluster.launch(Name::Replica(wiped))?;
     let url = format!("{}/health", cluster.url_of(Name::Replica(wiped)));
     let health =
         wait_until("the wiped replica responds", || async { cluster.get(&url).await.ok().map(|(_, health)| health) })

@@ -152,7 +152,7 @@ async fn a_leader_that_no_frontend_can_reach_transfers_leadership() -> Result<()
     cluster.stop(Name::Replica(hidden)).await?;
     // The other replicas can reach it, but clients look for it at another address.
     let elsewhere = format!("BAZAAR_ORDER_SERVICE={}", cluster.reached_at(Name::Replica(5), false)?);
-    cluster.launch_wrapped(&["env", &elsewhere], Name::Replica(hidden), false)?;
+    cluster.launch_wrapped(&["env", &elsewhere], Name::Replica(hidden))?;
     let transfer = format!("{}/admin/transfer", cluster.admin_url(leader));
     let health = format!("{}/health", cluster.admin_url(hidden));
     wait_until(format!("replica {hidden} leads"), || async {

@@ -37,8 +37,9 @@ async fn unwritable_logs_and_traces_do_not_block_processes() -> Result<()> {
         };
         let command = format!("exec \"$@\" 2>'{log}'");
         let prefix = ["env", &endpoint, "sh", "-c", &command, "sh"];
-        cluster.launch_wrapped(&prefix, name, true)?;
+        cluster.launch_wrapped(&prefix, name)?;
     }
+    cluster.init().await?;
     cluster.wait_all_ready().await?;
     ensure!(cluster.trade("k", "S1", "buy", 1).await?.0 == StatusCode::OK, "the trade failed");
     cluster.wait_metric_above(Name::Replica(1), "bazaar_dropped_log_lines_total", 0.0).await?;
@@ -52,8 +53,9 @@ async fn unwritable_logs_and_traces_do_not_block_processes() -> Result<()> {
 async fn connections_do_not_use_up_all_open_files() -> Result<()> {
     let mut cluster = Cluster::prepare("")?;
     for name in cluster.names() {
-        cluster.launch_wrapped(&["prlimit", &format!("--nofile={OPEN_FILES}:{OPEN_FILES}")], name, true)?;
+        cluster.launch_wrapped(&["prlimit", &format!("--nofile={OPEN_FILES}:{OPEN_FILES}")], name)?;
     }
+    cluster.init().await?;
     cluster.wait_all_ready().await?;
     let frontend = Name::Frontend(1);
     let address = cluster.url().trim_start_matches("http://").to_owned();
@@ -117,13 +119,13 @@ async fn a_process_works_without_additional_threads() -> Result<()> {
     ensure!(tried.success(), "cannot run a process as another user; this needs root");
     let mut cluster = Cluster::prepare("")?;
     // The first run measures the thread count. The second is limited to that count.
-    cluster.launch_wrapped(&AS_LIMITED_USER, Name::Catalog, true)?;
+    cluster.launch_wrapped(&AS_LIMITED_USER, Name::Catalog)?;
     cluster.wait_alive(Name::Catalog).await?;
     let threads = fs::read_dir(format!("/proc/{}/task", cluster.process(Name::Catalog)?.id()))?.count();
     cluster.kill(Name::Catalog);
     fs::remove_dir_all(cluster.data(Name::Catalog))?;
     let limit = format!("--nproc={threads}:{threads}");
-    cluster.launch_wrapped(&[&["prlimit", &limit][..], &AS_LIMITED_USER].concat(), Name::Catalog, true)?;
+    cluster.launch_wrapped(&[&["prlimit", &limit][..], &AS_LIMITED_USER].concat(), Name::Catalog)?;
     cluster.wait_alive(Name::Catalog).await?;
     // Metrics are read on the blocking thread pool.
     cluster.metric(Name::Catalog, "process_open_fds").await?;

@@ -140,7 +140,7 @@ async fn catches_up_without_sending_everything_twice(transfer: Transfer) -> Resu
     }
     let narrow = LinkFault::Narrow { kbit_per_s: NARROW_KBIT_PER_S };
     cluster.network()?.disturb(&[Name::Replica(follower)], Direction::In, &REPLICAS.map(Name::Replica), narrow)?;
-    cluster.launch(Name::Replica(follower), false)?;
+    cluster.launch(Name::Replica(follower))?;
 
     let trades = Cell::new(0);
     let trading = async {

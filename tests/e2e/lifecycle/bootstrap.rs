@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 async fn three_new_replicas() -> Result<Cluster> {
     let mut cluster = Cluster::prepare("")?;
     for id in REPLICAS {
-        cluster.launch(Name::Replica(id), false)?;
+        cluster.launch(Name::Replica(id))?;
     }
     for id in REPLICAS {
         cluster.wait_role(id, "joining").await?;
@@ -36,7 +36,7 @@ async fn bootstrapped() -> Result<Cluster> {
 
 async fn start_the_rest(cluster: &mut Cluster) -> Result<()> {
     for name in [Name::Catalog, Name::Frontend(1)] {
-        cluster.launch(name, false)?;
+        cluster.launch(name)?;
     }
     cluster.wait_all_ready().await
 }
@@ -51,7 +51,7 @@ async fn init(cluster: &Cluster) -> Result<String> {
 async fn wipe(cluster: &mut Cluster, id: u64) -> Result<()> {
     cluster.kill(Name::Replica(id));
     fs::remove_dir_all(cluster.data(Name::Replica(id)))?;
-    cluster.launch(Name::Replica(id), false)?;
+    cluster.launch(Name::Replica(id))?;
     cluster.wait_role(id, "joining").await
 }
 
@@ -118,7 +118,7 @@ async fn init_needs_all_replicas() -> Result<()> {
     cluster.kill(Name::Replica(2));
     cluster.run_refused(&["init", "--wait-s", "0"], 3, "replica 2 is not responding").await?;
     ensure!(bootstrap_status(&cluster, 1).await?["prepared"].is_null(), "replica 1 accepted a plan without replica 2");
-    cluster.launch(Name::Replica(2), false)?;
+    cluster.launch(Name::Replica(2))?;
     let output = init(&cluster).await?;
     ensure!(output.contains("created cluster"), "{output}");
     start_the_rest(&mut cluster).await
@@ -136,9 +136,9 @@ async fn a_wiped_replica_does_not_vote_even_after_another_init() -> Result<()> {
     cluster.kill(Name::Replica(2));
     cluster.kill(Name::Replica(1));
     fs::remove_dir_all(cluster.data(Name::Replica(2)))?;
-    cluster.launch(Name::Replica(2), false)?;
+    cluster.launch(Name::Replica(2))?;
     cluster.wait_role(2, "joining").await?;
-    cluster.launch_wrapped(&["env", "RUST_LOG=info,openraft=info"], Name::Replica(3), false)?;
+    cluster.launch_wrapped(&["env", "RUST_LOG=info,openraft=info"], Name::Replica(3))?;
     // It retries, so a second request shows that the first one failed.
     wait_until("replica 3 asks for votes a second time", || async {
         let log = cluster.process(Name::Replica(3)).ok()?.output();
@@ -174,7 +174,7 @@ async fn init_completes_an_interrupted_prepare() -> Result<()> {
     }
     // The plan survives a restart. The replica rejects other plans and does not start until all replicas agree.
     cluster.kill(Name::Replica(2));
-    cluster.launch(Name::Replica(2), false)?;
+    cluster.launch(Name::Replica(2))?;
     cluster.wait_role(2, "joining").await?;
     let other = bootstrap_plan(&cluster, "other").await?;
     conflicts(step(&cluster, 2, "prepare", &other).await?, "agreed to bootstrap with a different plan").await?;
@@ -219,4 +219,32 @@ async fn init_fails_if_a_prepared_replica_was_wiped() -> Result<()> {
     wipe(&mut cluster, 1).await?;
     ensure!(init(&cluster).await?.contains("created cluster"));
     start_the_rest(&mut cluster).await
+}
+
+/// Interrupts `bazaar init` after the replicas 1 and 2 have begun.
+async fn begun_without_the_highest_id() -> Result<(Cluster, Value)> {
+    let cluster = three_new_replicas().await?;
+    let plan = bootstrap_plan(&cluster, "cut-off").await?;
+    for (name, ids) in [("prepare", &REPLICAS[..]), ("begin", &[1, 2])] {
+        for id in ids {
+            step(&cluster, *id, name, &plan).await?.error_for_status()?;
+        }
+    }
+    Ok((cluster, plan))
+}
+
+#[tokio::test]
+async fn the_highest_id_leads_a_new_cluster_even_if_it_begins_last() -> Result<()> {
+    let (cluster, plan) = begun_without_the_highest_id().await?;
+    for id in [1, 2] {
+        wait_until("the replica runs Raft", || async { cluster.raft(id).await.ok() }).await?;
+    }
+    step(&cluster, 3, "begin", &plan).await?.error_for_status()?;
+    ensure!(cluster.leader().await? == 3);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_new_cluster_elects_another_leader_if_the_highest_id_stays_away() -> Result<()> {
+    begun_without_the_highest_id().await?.0.leader().await.map(drop)
 }

@@ -29,7 +29,7 @@ async fn a_wiped_replica_is_replaced_under_load_and_votes_again() -> Result<()> 
     let wiped = cluster.follower().await?;
     cluster.kill(Name::Replica(wiped));
     std::fs::remove_dir_all(cluster.data(Name::Replica(wiped)))?;
-    cluster.launch(Name::Replica(wiped), false)?;
+    cluster.launch(Name::Replica(wiped))?;
     cluster.wait_role(wiped, "joining").await?;
     let id = wiped.to_string();
     let output = cluster.run_bazaar("replace", &["members", "replace", &id]).await?;
@@ -53,7 +53,7 @@ async fn a_cluster_grows_to_five_and_shrinks_to_three_under_load() -> Result<()>
     let clients = Workload::start(&cluster).await?;
     cluster.write_config(&[1, 2, 3, 4, 5])?;
     for id in [4, 5] {
-        cluster.launch(Name::Replica(id), false)?;
+        cluster.launch(Name::Replica(id))?;
         cluster.wait_role(id, "joining").await?;
         cluster.run_bazaar("add", &["members", "add", &id.to_string()]).await?;
         cluster.wait_ready(Name::Replica(id)).await?;
@@ -98,7 +98,7 @@ async fn only_the_leader_decides_who_is_a_member() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     cluster.kill(Name::Replica(1));
     cluster.write_config(&[1, 2, 3, 4])?;
-    cluster.launch(Name::Replica(4), false)?;
+    cluster.launch(Name::Replica(4))?;
     cluster.wait_role(4, "joining").await?;
     cluster.run_bazaar("add", &["members", "add", "4"]).await?;
     let others = [2, 3, 4].map(Name::Replica);
@@ -106,7 +106,7 @@ async fn only_the_leader_decides_who_is_a_member() -> Result<()> {
         cluster.kill(name);
     }
     // The only replica that responds has never heard of replica 4.
-    cluster.launch(Name::Replica(1), false)?;
+    cluster.launch(Name::Replica(1))?;
     let members = format!("{}/admin/members", cluster.admin_url(1));
     wait_until("replica 1 responds", || async {
         cluster.get(&members).await.ok().filter(|(status, _)| *status == 200)
@@ -116,7 +116,7 @@ async fn only_the_leader_decides_who_is_a_member() -> Result<()> {
     let retries = || async { remove.output().contains("retrying: there is no leader").then_some(()) };
     wait_until("the command reports", retries).await?;
     for name in others {
-        cluster.launch(name, false)?;
+        cluster.launch(name)?;
     }
     let output = wait_success(remove).await?;
     ensure!(output.contains("removed replica 4"), "{output}");
@@ -142,14 +142,14 @@ async fn a_replica_that_the_leader_cannot_reach_is_not_added() -> Result<()> {
     cluster.write_config(&[1, 2, 3, 4])?;
     // Listens on a different address from the configured one, as if behind a firewall.
     let elsewhere = format!("BAZAAR_ORDER_PEERS={}", cluster.reached_at(Name::Replica(5), true)?);
-    cluster.launch_wrapped(&["env", &elsewhere], Name::Replica(4), false)?;
+    cluster.launch_wrapped(&["env", &elsewhere], Name::Replica(4))?;
     cluster.wait_role(4, "joining").await?;
 
     let address = cluster.reached_at(Name::Replica(4), true)?;
     cluster.run_refused(&["members", "add", "4"], 5, &format!("peers address {address}: connection refused")).await?;
     ensure!(members(&cluster).await?.len() == 3, "replica 4 was added");
     cluster.kill(Name::Replica(4));
-    cluster.launch(Name::Replica(4), false)?;
+    cluster.launch(Name::Replica(4))?;
     cluster.wait_role(4, "joining").await?;
     cluster.run_bazaar("add", &["members", "add", "4"]).await?;
     Ok(())

@@ -15,7 +15,7 @@ async fn buy(cluster: &Cluster, stock: &str, times: u64) -> Result<()> {
 }
 
 async fn start_replicas(cluster: &mut Cluster) -> Result<()> {
-    REPLICAS.into_iter().try_for_each(|id| cluster.launch(Name::Replica(id), false))?;
+    REPLICAS.into_iter().try_for_each(|id| cluster.launch(Name::Replica(id)))?;
     cluster.leader().await.map(drop)
 }
 
@@ -64,7 +64,7 @@ async fn an_empty_cluster_takes_the_place_of_a_lost_one_only_on_purpose_and_dele
     let backup = ["backup", &backups.to_string_lossy(), "--keep", "1"];
     cluster.run_bazaar("backup", &backup).await?;
     REPLICAS.into_iter().try_for_each(|id| cluster.wipe(id))?;
-    REPLICAS.into_iter().try_for_each(|id| cluster.launch(Name::Replica(id), false))?;
+    REPLICAS.into_iter().try_for_each(|id| cluster.launch(Name::Replica(id)))?;
     let status = cluster.wait_status("has run here").await?;
     ensure!(!status.contains("bazaar init"), "{status}");
     cluster.run_refused(&["init"], 5, "has run here").await?;
@@ -77,7 +77,7 @@ async fn an_empty_cluster_takes_the_place_of_a_lost_one_only_on_purpose_and_dele
     cluster.run_refused(&["init", "--unattended", "--wait-s", "1"], 3, "the catalog cannot reach the replicas").await?;
     wait_until("the cluster is created", || async { cluster.run_bazaar("init", &["init"]).await.ok() }).await?;
     cluster.leader().await?;
-    cluster.launch(Name::Catalog, false)?;
+    cluster.launch(Name::Catalog)?;
     cluster.wait_status("has run here").await?;
 
     cluster.kill(Name::Catalog);
@@ -111,7 +111,7 @@ async fn the_directories_from_before_a_restore_do_not_come_back_unnoticed() -> R
         fs::rename(cluster.data(name), cluster.data(name).with_extension("old"))?;
     }
     for id in REPLICAS {
-        cluster.launch(Name::Replica(id), false)?;
+        cluster.launch(Name::Replica(id))?;
         cluster.wait_role(id, "joining").await?;
     }
     cluster.restore(&backup).await?;
@@ -121,6 +121,6 @@ async fn the_directories_from_before_a_restore_do_not_come_back_unnoticed() -> R
         fs::remove_dir_all(cluster.data(name))?;
         fs::rename(cluster.data(name).with_extension("old"), cluster.data(name))?;
     }
-    REPLICAS.into_iter().try_for_each(|id| cluster.launch(Name::Replica(id), false))?;
+    REPLICAS.into_iter().try_for_each(|id| cluster.launch(Name::Replica(id)))?;
     cluster.wait_status("has run here").await.map(drop)
 }

@@ -13,8 +13,9 @@ async fn a_cluster_trades_and_fails_over_on_the_simplest_processor() -> Result<(
     let emulate = format!(r#"exec qemu-{ARCH} -cpu {processor} "$@""#);
     let mut cluster = Cluster::prepare("")?;
     for name in [1, 2, 3].map(Name::Replica).into_iter().chain([Name::Catalog, Name::Frontend(1)]) {
-        cluster.launch_wrapped(&["sh", "-c", &emulate], name, true)?;
+        cluster.launch_wrapped(&["sh", "-c", &emulate], name)?;
     }
+    cluster.init().await?;
     cluster.wait_all_ready().await?;
     buy(&cluster, "before").await?;
     cluster.kill(Name::Replica(cluster.leader().await?));

@@ -36,7 +36,7 @@ async fn crash(cluster: &mut Cluster, traffic: &Traffic, victim: u64, successor:
         cluster.raft(successor).await.ok().filter(|raft| raft.log.first > missed)
     })
     .await?;
-    cluster.launch(Replica(victim), false)?;
+    cluster.launch(Replica(victim))?;
     wait_until("the snapshot is installed", || async {
         let events = cluster.events(victim).await.ok()?;
         events.into_iter().find(|event| matches!(event, EventDetails::SnapshotInstalled { .. }))
@@ -76,7 +76,7 @@ async fn upgrade(steps: &[Step]) -> Result<()> {
             Upgrade(name) | RollBack(name) => {
                 cluster.bin_dir = release_of(name);
                 cluster.stop(name).await?;
-                cluster.launch(name, false)?;
+                cluster.launch(name)?;
                 cluster.wait_ready(name).await.with_context(|| format!("{step:?}"))?;
             }
             Crash(victim, successor) => {
@@ -106,7 +106,7 @@ async fn upgrade(steps: &[Step]) -> Result<()> {
     // That is the way back after finalizing: the old release runs again.
     cluster.kill_all()?;
     for name in [Replica(1), Replica(2), Replica(3), Catalog, Frontend(1), Frontend(2)] {
-        cluster.launch(name, false)?;
+        cluster.launch(name)?;
     }
     cluster.wait_all_ready().await?;
     cluster.bin_dir = None;

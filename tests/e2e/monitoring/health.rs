@@ -9,26 +9,6 @@ use bazaar_harness::{
 use serde_json::json;
 
 #[tokio::test]
-async fn the_highest_id_leads_a_new_cluster_even_if_it_starts_last() -> Result<()> {
-    let mut cluster = Cluster::prepare("")?;
-    for id in 1..=3 {
-        cluster.launch(Name::Replica(id), true)?;
-        wait_until("the replica responds", || async { cluster.health(id).await.ok() }).await?;
-    }
-    ensure!(cluster.leader().await? == 3);
-    Ok(())
-}
-
-#[tokio::test]
-async fn a_new_cluster_elects_another_leader_if_the_highest_id_stays_away() -> Result<()> {
-    let mut cluster = Cluster::prepare("")?;
-    for id in 1..=2 {
-        cluster.launch(Name::Replica(id), true)?;
-    }
-    cluster.leader().await.map(drop)
-}
-
-#[tokio::test]
 #[cfg_attr(not(feature = "root"), ignore = "needs root")]
 async fn a_follower_that_gets_heartbeats_but_no_entries_is_not_a_spare() -> Result<()> {
     let cluster = Cluster::start_on_network(1, "").await?;

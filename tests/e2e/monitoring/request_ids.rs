@@ -38,7 +38,7 @@ async fn a_slow_trade_is_logged_with_its_id_by_every_process() -> Result<()> {
     let mut cluster = Cluster::prepare("")?;
     cluster.launch_all_with_env(&variables).await?;
     let under: Vec<&str> = ["env"].into_iter().chain(variables).collect();
-    cluster.launch_wrapped(&under, Name::Frontend(2), false)?;
+    cluster.launch_wrapped(&under, Name::Frontend(2))?;
     cluster.wait_ready(Name::Frontend(2)).await?;
     // Only frontends that may have cached the stock get an invalidation.
     let url = format!("{}/stocks/S1", cluster.url_of(Name::Frontend(2)));

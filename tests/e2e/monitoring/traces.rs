@@ -258,7 +258,7 @@ async fn a_hosted_collector_gets_traces_with_the_standard_variables_and_an_untru
     let other_ca = format!("OTEL_EXPORTER_OTLP_TRACES_CERTIFICATE={}", stranger.certificate("ca.pem"));
     let frontend = Name::Frontend(1);
     cluster.stop(frontend).await?;
-    cluster.launch_wrapped(&[&["env", &other_ca], &variables[..]].concat(), frontend, true)?;
+    cluster.launch_wrapped(&[&["env", &other_ca], &variables[..]].concat(), frontend)?;
     cluster.wait_all_ready().await?;
     trade(&cluster, "untrusted", None).await?;
     cluster.wait_logged(frontend, "cannot send traces to the collector error=invalid peer certificate").await?;

@@ -250,7 +250,7 @@ async fn start(settings: Settings, directory: &TempDir) -> Result<Cluster> {
     let playground = format!("BAZAAR_PLAYGROUND={}", directory.path().display());
     cluster.launch_all_with_env(&[&playground, "BAZAAR_PLAYGROUND_SCRIPT=false"]).await?;
     cluster.write_config(&[1, 2, 3, JOINING])?;
-    cluster.launch(Name::Replica(JOINING), false)?;
+    cluster.launch(Name::Replica(JOINING))?;
     cluster.wait_role(JOINING, "joining").await?;
     Ok(cluster)
 }
@@ -421,7 +421,7 @@ impl Table {
         self.routes += 1;
         for (certificate, connector) in self.connectors.clone() {
             let mut dialer = Dialer::new(connector, Identity::Replica(2), Identity::Replica(id), address.clone());
-            let is_served = match dialer.dial(hello, Some(&"test-cluster".parse().unwrap())).await {
+            let is_served = match dialer.dial(hello, Some(&cluster.created_id().parse().unwrap())).await {
                 Ok(_) => true,
                 Err(CallError::Api(error)) if error.kind == ErrorKind::Forbidden => false,
                 Err(CallError::Api(error)) if error.kind == ErrorKind::MembershipConflict && id == JOINING => false,
@@ -500,7 +500,7 @@ fn every_program_refuses_tokens_without_tls() -> Result<()> {
         for name in [Name::Frontend(1), Name::Catalog, Name::Replica(1)] {
             for variable in [None, Some(("BAZAAR_TOKENS", directory.path().join("tokens.toml")))] {
                 let settings = Settings { tokens: settings.tokens || variable.is_some(), ..settings };
-                let (program, arguments) = cluster.arguments(name, false);
+                let (program, arguments) = cluster.arguments(name);
                 let output = Command::new(binary(program)).args(arguments).arg("--check").envs(variable).output()?;
                 let error = String::from_utf8_lossy(&output.stderr);
                 ensure!(output.status.success() == settings.is_accepted(), "{name}, {settings:?}: {error}");

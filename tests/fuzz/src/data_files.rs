@@ -60,7 +60,7 @@ fn write(directory: &Path, file: &str, content: &[u8]) -> PathBuf {
 /// An accepted identity changes only its start count. A rejected file is not changed.
 fn identity(directory: &Path, content: &[u8]) -> bool {
     let file = write(directory, "identity.json", content);
-    let Ok(first) = Identity::establish(directory, REPLICA, None) else {
+    let Ok(first) = Identity::establish(directory, REPLICA) else {
         assert_eq!(fs::read(&file).expect("it was written"), content, "a rejected identity is not changed");
         return false;
     };

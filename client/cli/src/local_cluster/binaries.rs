@@ -11,10 +11,6 @@ use anyhow::{Context, Result, bail, ensure};
 use serde::de::DeserializeOwned;
 use tokio::process::Command;
 
-/// The environment variable that makes a replica create a new cluster. It is removed from the environment of child
-/// processes, because replicas would otherwise try that at every start.
-pub(crate) const BOOTSTRAP_VARIABLE: &str = "BAZAAR_ORDER_BOOTSTRAP";
-
 /// The path of a sibling binary. All of them are installed in one directory.
 pub(crate) fn path_of(program: &str) -> Result<PathBuf> {
     Ok(std::env::current_exe().context("cannot find the path of this binary")?.with_file_name(program))
@@ -23,7 +19,7 @@ pub(crate) fn path_of(program: &str) -> Result<PathBuf> {
 /// Runs a binary to completion and collects its output.
 pub(crate) async fn run(program: &Path, arguments: &[OsString]) -> Result<Output> {
     let mut command = Command::new(program);
-    command.args(arguments).env_remove(BOOTSTRAP_VARIABLE).stdin(Stdio::null()).kill_on_drop(true);
+    command.args(arguments).stdin(Stdio::null()).kill_on_drop(true);
     match command.output().await {
         Err(error) if error.kind() == ErrorKind::NotFound => {
             bail!("{} not found; install all bazaar binaries in the same directory", program.display())

@@ -11,6 +11,7 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use bazaar_protocol::ClusterId;
 use bazaar_runtime::{
     process::location::{CONFIG_NOTE, resolved},
     storage::data_dir::{BOOTSTRAPPED_FILE, CLUSTER_ID_FILE, LOCK, MARKER, user_of},
@@ -273,28 +274,38 @@ impl ClusterDirectory {
         kept.and_then(|text| text.trim().parse().ok()).unwrap_or(1)
     }
 
-    /// Whether the cluster has ever been ready.
+    /// Whether this directory has had a cluster, even if its replicas have since lost their data.
     pub(crate) fn is_bootstrapped(&self) -> bool {
         self.path.join(BOOTSTRAPPED_FILE).exists()
     }
 
-    /// Records that the cluster is ready, and its number of frontends.
-    pub(crate) fn note_ready(&self, frontends: u16) -> Result<()> {
-        self.write(&self.path.join(FRONTENDS_FILE), &format!("{frontends}\n"))?;
-        if self.is_bootstrapped() { Ok(()) } else { self.write(&self.path.join(BOOTSTRAPPED_FILE), "") }
+    /// Whether any replica has a Raft log. Unless [`Self::is_bootstrapped`], the servers were then started by hand, or
+    /// the first start was interrupted.
+    pub(crate) fn has_logs(&self) -> Result<bool> {
+        Ok(self.data_directories()?.iter().any(|directory| directory.join("raft").exists()))
     }
 
-    /// Generates and stores a random cluster id. A no-op if the cluster already has one.
-    pub(crate) fn choose_cluster_id(&self) -> Result<()> {
-        let file = self.path.join(CLUSTER_ID_FILE);
-        if self.is_bootstrapped() || file.exists() {
-            return Ok(());
-        }
-        // A log without that file means that the servers were started by hand, and `bazaar init` chose the id.
-        if self.data_directories()?.iter().any(|directory| directory.join("raft").exists()) {
-            return self.note_ready(1);
-        }
-        self.write(&file, &format!("{}\n", bazaar_protocol::ClusterId::new(rand::random())))
+    /// Records the first cluster of this directory. The caller must hold the lock.
+    pub(crate) fn note_cluster(&self, id: &ClusterId) -> Result<()> {
+        self.write(
+            &self.path.join(CLUSTER_ID_FILE),
+            &format!(
+                "{id}
+"
+            ),
+        )?;
+        self.write(&self.path.join(BOOTSTRAPPED_FILE), "")
+    }
+
+    /// Records the number of frontends of a start that has succeeded.
+    pub(crate) fn note_frontends(&self, frontends: u16) -> Result<()> {
+        self.write(
+            &self.path.join(FRONTENDS_FILE),
+            &format!(
+                "{frontends}
+"
+            ),
+        )
     }
 
     /// The secret that unlocks the dashboard controls.
@@ -332,13 +343,6 @@ impl ClusterDirectory {
             return Ok(arguments);
         }
         arguments.push("--allow-isolation".into());
-        // Pass `--bootstrap` only until the cluster has been ready once. Later, a replica with an empty directory has
-        // lost its data, and must not vote.
-        if !self.is_bootstrapped() {
-            let file = self.path.join(CLUSTER_ID_FILE);
-            let id = fs::read_to_string(&file).map_err(|error| not_owner(&file, "read", &error))?;
-            arguments.extend(["--bootstrap".into(), id.trim().into()]);
-        }
         Ok(arguments)
     }
 }

@@ -21,8 +21,8 @@
 //!   is read again just before each signal.
 //! - A command holds the directory's lock while it starts or stops processes, but not while it waits for them to become
 //!   ready. Killing and pausing need no lock.
-//! - Replicas get `--bootstrap` only until the cluster has been ready once. Later, a replica with an empty directory
-//!   has lost its data, and must not vote.
+//! - A start runs `bazaar init` only until the directory has had a cluster. Later, empty replicas have lost their data,
+//!   and a new cluster would sell the same stocks again.
 //!
 //! # An example
 //!
@@ -463,7 +463,7 @@ impl LocalCluster {
         }
         server.launch(&self.directory).await?;
         drop(lock);
-        self.wait_ready(name, &config).await
+        self.wait_ready(name, &config, false).await
     }
 
     /// Checks that these processes could start with the current configuration, and returns them ready to be launched.

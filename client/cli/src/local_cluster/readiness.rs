@@ -44,10 +44,11 @@ impl LocalCluster {
 
     /// Waits until a process is ready, or needs a step that the status names, such as starting a majority. The caller
     /// must not hold the directory's lock, because another command may have to start more replicas first.
+    /// `is_new` means that the cluster is being created.
     ///
     /// # Errors
     /// If the process exits, has an invalid certificate, or is still not ready after [`READY_TIMEOUT`].
-    pub(crate) async fn wait_ready(&self, name: Name, config: &ClusterConfig) -> Result<()> {
+    pub(crate) async fn wait_ready(&self, name: Name, config: &ClusterConfig, is_new: bool) -> Result<()> {
         let started = Instant::now();
         while !self.is_paused(name) {
             let (listener, Err(failure)) = self.probe(name, config).await? else { break };
@@ -57,7 +58,7 @@ impl LocalCluster {
                 Failure::Refused(_) if !self.controls(name) && !self.directory.is_locked()? && !self.controls(name) => {
                     bail!(did_not_start(name, &self.directory))
                 }
-                Failure::Api(error) if self.needs_operator(name, error, started.elapsed()).await? => break,
+                Failure::Api(error) if self.needs_operator(name, error, started.elapsed(), is_new).await? => break,
                 _ if started.elapsed() < READY_TIMEOUT => sleep(PAUSE).await,
                 _ => {
                     let limit = READY_TIMEOUT.as_secs();
@@ -71,14 +72,14 @@ impl LocalCluster {
     }
 
     /// Whether a process that has `waited` this long, and responds with this `error`, cannot become ready by itself.
-    async fn needs_operator(&self, name: Name, error: &ApiError, waited: Duration) -> Result<bool> {
+    async fn needs_operator(&self, name: Name, error: &ApiError, waited: Duration, is_new: bool) -> Result<bool> {
         if waited < GRACE {
             return Ok(false);
         }
         let overview = self.overview().await?;
         let is_foreign = matches!(name, Name::Frontend(_)) && overview.disowns(error.cluster_id.as_ref());
         // The first start needs every process, so it can only wait for the others.
-        if is_foreign || !self.directory.is_bootstrapped() {
+        if is_foreign || is_new {
             return Ok(is_foreign);
         }
         let is_awake = |name| self.controls(name) && !self.is_paused(name);

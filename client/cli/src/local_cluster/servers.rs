@@ -30,7 +30,7 @@ use super::{
     process::{Label, Running},
 };
 use crate::{
-    local_cluster::binaries::{BOOTSTRAP_VARIABLE, first_error, other_version, path_of, run},
+    local_cluster::binaries::{first_error, other_version, path_of, run},
     output::hint,
     system::shares_namespace,
 };
@@ -161,7 +161,7 @@ impl Server {
         let opened = File::options().create(true).append(true).mode(0o600).open(&log);
         let log = opened.with_context(|| format!("cannot write the log {}", log.display()))?;
         let mut command = Command::new(&self.command[0]);
-        command.args(&self.command[1..]).process_group(0).env_remove(BOOTSTRAP_VARIABLE);
+        command.args(&self.command[1..]).process_group(0);
         command
             .env(DATA_VARIABLE, &directory.path)
             .env(LABEL_VARIABLE, serde_json::to_string(&self.label(directory)?)?);

@@ -14,7 +14,7 @@ use super::anchor::Shown;
 
 /// `bazaar cluster` stores the cluster's id in this file, beside the data directories of the processes.
 pub const CLUSTER_ID_FILE: &str = "cluster-id";
-/// If this file exists beside the data directories, `bazaar cluster` does not bootstrap the cluster again.
+/// If this file exists beside the data directories, `bazaar cluster` has had a cluster there, and creates no other.
 pub const BOOTSTRAPPED_FILE: &str = "bootstrapped";
 /// The file that records the process kind and data format, such as `catalog format 1`. Its second line is a checksum,
 /// without which a flipped bit in the number would look like data from another version.

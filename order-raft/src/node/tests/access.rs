@@ -80,7 +80,7 @@ impl Guarded {
         let listeners = Listeners { service: listen().await, peers: listen().await, admin: listen().await };
         let [service, admin] = [&listeners.service, &listeners.admin].map(|it| it.local_addr().unwrap());
         let data = directory.path().to_owned();
-        let identity = Identity::establish(&data, LEADER, None).unwrap();
+        let identity = Identity::establish(&data, LEADER).unwrap();
         let restorer = restorer(&data);
         tokio::spawn(async move {
             joining::wait(&listeners, &tls, &auth, &restorer, identity, data, &CancellationToken::new()).await

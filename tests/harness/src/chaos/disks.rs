@@ -171,7 +171,7 @@ impl Chaos {
         let place = self.rng.random_range(0..length);
         let bit = self.rng.random_range(0..8);
         flip(&file, place, 1 << bit)?;
-        self.cluster.launch(name, false)?;
+        self.cluster.launch(name)?;
         let is_ready = self.becomes_ready(name).await?;
         ensure!(is_ready, Check::Exits.failed(format!("{name} did not repair {}", file.display())));
         let after = self.check_repair(id).await?;
@@ -274,7 +274,7 @@ impl Chaos {
         empty_directory(&data)?;
         copy_directory(&old.join("."), &data)?;
         fs::remove_dir_all(old)?;
-        self.cluster.launch(name, false)?;
+        self.cluster.launch(name)?;
         Ok(format!("replica {id} {}", self.check_repair(id).await?))
     }
 }

@@ -12,7 +12,7 @@ impl Chaos {
     pub(super) async fn join_and_leave(&mut self) -> Result<String> {
         let guest = Name::Replica(GUEST);
         self.cluster.write_config(&[&REPLICAS[..], &[GUEST]].concat())?;
-        self.cluster.launch(guest, false)?;
+        self.cluster.launch(guest)?;
         expect_recovery(&self.traffic, self.cluster.wait_role(GUEST, "joining")).await?;
         self.change("add").await?;
         expect_recovery(&self.traffic, self.cluster.wait_ready(guest)).await?;

@@ -67,7 +67,7 @@ impl Chaos {
     /// Starts a process without waiting. It must be ready before the next fault.
     pub(super) fn launch(&mut self, name: Name) -> Result<()> {
         self.starting.insert(name);
-        self.cluster.launch(name, false)
+        self.cluster.launch(name)
     }
 
     /// Waits until all started processes are ready.

@@ -41,7 +41,7 @@ impl Cluster {
     /// Kills all replicas, and launches them again.
     pub fn restart_replicas(&mut self) -> Result<()> {
         REPLICAS.into_iter().for_each(|id| self.kill(Name::Replica(id)));
-        REPLICAS.into_iter().try_for_each(|id| self.launch(Name::Replica(id), false))
+        REPLICAS.into_iter().try_for_each(|id| self.launch(Name::Replica(id)))
     }
 
     /// Makes the reads of these replicas fail or hang, or work again.

@@ -20,7 +20,7 @@ impl Cluster {
 
     /// Starts a replica without data and adds it to the cluster as a new member.
     pub async fn add_replacement(&mut self, id: u64) -> Result<()> {
-        self.launch(Name::Replica(id), false)?;
+        self.launch(Name::Replica(id))?;
         self.wait_role(id, "joining").await?;
         self.run_bazaar("replace", &["members", "replace", &id.to_string()]).await?;
         self.wait_ready(Name::Replica(id)).await

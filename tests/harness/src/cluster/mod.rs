@@ -93,6 +93,7 @@ pub struct Cluster {
     token: Option<&'static str>,
     /// Preloaded into each process to inject disk and clock faults.
     shim: Option<Shim>,
+    created_id: Option<String>,
     /// The directory with the binaries of another version, for processes that start from now on.
     pub bin_dir: Option<PathBuf>,
 }
@@ -210,6 +211,7 @@ impl Cluster {
             uses_tls: false,
             token: None,
             shim: None,
+            created_id: None,
             bin_dir: None,
         };
         cluster.write_config(&REPLICAS)?;
@@ -288,7 +290,7 @@ impl Cluster {
     }
 
     /// A process's binary and arguments.
-    pub fn arguments(&self, name: Name, bootstrap: bool) -> (&'static str, Vec<String>) {
+    pub fn arguments(&self, name: Name) -> (&'static str, Vec<String>) {
         let text = |path: PathBuf| path.to_string_lossy().into_owned();
         let mut arguments = vec!["--config".into(), text(self.config())];
         if self.network.is_some() && !self.uses_tls {
@@ -307,9 +309,6 @@ impl Cluster {
             }
             Name::Replica(id) => {
                 arguments.extend(["--id".into(), id.to_string()]);
-                if bootstrap {
-                    arguments.extend(["--bootstrap".into(), "test-cluster".into()]);
-                }
                 "bazaar-order-raft"
             }
         };
@@ -317,13 +316,13 @@ impl Cluster {
     }
 
     /// Starts a process without waiting until it is ready.
-    pub fn launch(&mut self, name: Name, bootstrap: bool) -> Result<()> {
-        self.launch_wrapped(&[], name, bootstrap)
+    pub fn launch(&mut self, name: Name) -> Result<()> {
+        self.launch_wrapped(&[], name)
     }
 
     /// Starts a process through a wrapper command, see [`Process::start_wrapped`].
-    pub fn launch_wrapped(&mut self, wrapper: &[&str], name: Name, bootstrap: bool) -> Result<()> {
-        let (binary, arguments) = self.arguments(name, bootstrap);
+    pub fn launch_wrapped(&mut self, wrapper: &[&str], name: Name) -> Result<()> {
+        let (binary, arguments) = self.arguments(name);
         let log = self.data(name).with_extension("log");
         let mut prefix = self.network.as_ref().map_or(vec![], |network| network.command_prefix(Self::host(name)));
         // Use several threads, as in production, however few cores this machine has.
@@ -362,7 +361,7 @@ impl Cluster {
     pub async fn restart(&mut self, name: Name) -> Result<()> {
         // If the process were still running, the new one could find its ports in use.
         self.kill(name);
-        self.launch(name, false)?;
+        self.launch(name)?;
         self.wait_ready(name).await
     }
 
@@ -436,16 +435,30 @@ impl Cluster {
     /// Starts all processes with these environment variables and waits until they are ready.
     pub async fn launch_all_with_env(&mut self, variables: &[&str]) -> Result<()> {
         let prefix: Vec<&str> = ["env"].into_iter().chain(variables.iter().copied()).collect();
-        // The highest id asks for votes as soon as it starts. If nobody responds yet, it waits for an election timeout.
-        let [voters @ .., candidate] = REPLICAS.map(Name::Replica);
-        for name in self.names().filter(|name| *name != candidate) {
-            self.launch_wrapped(&prefix, name, true)?;
+        for name in self.names() {
+            self.launch_wrapped(&prefix, name)?;
         }
-        for name in voters {
-            self.wait_alive(name).await?;
-        }
-        self.launch_wrapped(&prefix, candidate, true)?;
+        self.init().await?;
         self.wait_all_ready().await
+    }
+
+    /// Creates the cluster with `bazaar init`. All replicas must have been launched.
+    pub async fn init(&mut self) -> Result<()> {
+        for id in REPLICAS {
+            self.wait_alive(Name::Replica(id)).await?;
+        }
+        let output = self.run_bazaar("created", &["init", "--wait-s", &WAIT_MAX.as_secs().to_string()]).await?;
+        let id = output.lines().find_map(|line| line.strip_prefix("created cluster "));
+        self.created_id = Some(id.with_context(|| format!("no cluster was created:\n{output}"))?.to_owned());
+        Ok(())
+    }
+
+    /// The id of the cluster that [`Self::init`] has created. A restore does not change it.
+    ///
+    /// # Panics
+    /// If there is none.
+    pub fn created_id(&self) -> String {
+        self.created_id.clone().expect("the test has created a cluster")
     }
 
     pub fn metrics_url(&self, name: Name) -> String {

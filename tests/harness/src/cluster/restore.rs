@@ -22,7 +22,7 @@ impl Cluster {
 
     /// Starts all processes with empty data directories, and restores a backup. Returns the report of the command.
     pub async fn launch_restored(&mut self, backup: &Path) -> Result<Value> {
-        self.names().try_for_each(|name| self.launch(name, false))?;
+        self.names().try_for_each(|name| self.launch(name))?;
         for id in REPLICAS {
             self.wait_alive(Name::Replica(id)).await?;
         }

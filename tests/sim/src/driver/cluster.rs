@@ -36,7 +36,6 @@ pub(super) const STOCKS: [(&str, u64); 4] = [("apple", 100_000), ("pear", 100_00
 /// Includes the spare replica.
 const FULL_CONFIG: &str = "full.toml";
 pub(super) const CONFIG: &str = "cluster.toml";
-pub(super) const FIRST_CLUSTER: &str = "simulated";
 /// While this file exists, the processes may restart themselves for a restore.
 pub(super) const RESTORING_FILE: &str = "restoring";
 const TOKEN: &str = "secret";
@@ -222,17 +221,14 @@ impl<'a> Cluster<'a> {
         settings.join("\n") + "\n"
     }
 
-    fn program(&self, node: Node, bootstraps: bool) -> Result<Program> {
+    fn program(&self, node: Node, is_first: bool) -> Result<Program> {
         // A replica in repair finds the leader through its file, so the guide has operators add new members to it.
-        let shared = fs::read_to_string(if bootstraps { CONFIG } else { FULL_CONFIG })?;
+        let shared = fs::read_to_string(if is_first { CONFIG } else { FULL_CONFIG })?;
         let config = format!("{node}.toml");
         fs::write(&config, self.draw_timing(node) + &shared)?;
         let ip = node.host().ip();
         let (name, arguments) = match node {
-            Node::Replica(id) => {
-                let bootstrap = if bootstraps { &format!("--bootstrap {FIRST_CLUSTER}") } else { "" };
-                ("bazaar-order-raft", format!("--id {id} --data {node} {bootstrap}"))
-            }
+            Node::Replica(id) => ("bazaar-order-raft", format!("--id {id} --data {node}")),
             Node::Catalog => ("bazaar-catalog", format!("--data {node}")),
             Node::Frontend(threads) => {
                 let listeners = format!("--public {ip}:8080 --internal {ip}:8081 --admin {ip}:8082");
@@ -385,8 +381,9 @@ pub(super) async fn run_on(context: &Context, host: Host, program: &str, argumen
     Ok((exit, text.trim_end().to_owned()))
 }
 
-/// Runs the `bazaar` CLI. `check` and `restore` must not know the spare replica, because they take it for a member.
+/// Runs the `bazaar` CLI. `init`, `check` and `restore` must not know the spare replica, because they take it for a member.
 pub(super) async fn bazaar(context: &Context, arguments: &str) -> Result<(i32, String)> {
-    let config = if arguments == "check" || arguments.starts_with("restore ") { CONFIG } else { FULL_CONFIG };
+    let config =
+        if matches!(arguments.split(' ').next(), Some("init" | "check" | "restore")) { CONFIG } else { FULL_CONFIG };
     command(context, "bazaar", &format!("--config {config} {arguments}")).await
 }

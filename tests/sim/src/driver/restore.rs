@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use super::{
-    cluster::{CONFIG, Cluster, FIRST_CLUSTER, FRONTENDS, Node, RESTORING_FILE, STOCKS, bazaar, run_on},
+    cluster::{CONFIG, Cluster, FRONTENDS, Node, RESTORING_FILE, STOCKS, bazaar, run_on},
     dice::Dice,
     rules::{calms_down, first_json},
 };
@@ -34,24 +34,26 @@ pub(super) async fn survives_interruptions(cluster: &Cluster<'_>, dice: &Dice) -
     insist(cluster, &format!("stocks open {}", STOCKS[0].0)).await?;
     insist(cluster, &format!("stocks restock {} 100000", STOCKS[0].0)).await?;
     insist(cluster, &format!("backup {FILE}")).await?;
+    let first = cluster.replicas.iter().find_map(|node| cluster.health(*node)?.cluster_id);
+    let first: &str = first.as_deref().context("no replica has named its cluster")?;
     let (code, output) = bazaar(context, &format!("restore {FILE}")).await?;
-    ensure!(code == 5 && output.contains(FIRST_CLUSTER), "a restore without consent was not refused: {output}");
+    ensure!(code == 5 && output.contains(first), "a restore without consent was not refused: {output}");
 
     let trades = RefCell::new(Vec::new());
     let report = tokio::select! {
-        report = restore(cluster, dice) => report?,
+        report = restore(cluster, first, dice) => report?,
         result = trade(cluster, &trades) => return result,
     };
     let trades = trades.into_inner();
     let new = report["cluster_id"].as_str().context("the report has no cluster id")?;
     let acknowledged_by = |id| trades.iter().filter(move |trade| trade.acknowledged_by.as_deref() == Some(id));
     let clusters: BTreeSet<_> = trades.iter().filter_map(|trade| trade.acknowledged_by.as_deref()).collect();
-    ensure!(clusters.iter().all(|id| [FIRST_CLUSTER, new].contains(id)), "these clusters have traded: {clusters:?}");
+    ensure!(clusters.iter().all(|id| [first, new].contains(id)), "these clusters have traded: {clusters:?}");
 
-    let old = report["set_aside"].as_array().into_iter().flatten().find(|old| old["cluster_id"] == FIRST_CLUSTER);
+    let old = report["set_aside"].as_array().into_iter().flatten().find(|old| old["cluster_id"] == first);
     if let Some(old) = old.filter(|old| old["is_exact"] == true) {
         let lost = old["orders"]["not_in_backup"].as_u64().context("the report has no count")? as usize;
-        let lost_min = acknowledged_by(FIRST_CLUSTER).count();
+        let lost_min = acknowledged_by(first).count();
         // A trade whose response was lost may be in the old cluster, even if the new one has acknowledged its retry.
         let lost_max = lost_min + trades.iter().filter(|trade| trade.acknowledged_by.is_none()).count() + 1;
         ensure!((lost_min..=lost_max).contains(&lost), "{lost_min} acknowledged orders were set aside, but: {report}");
@@ -68,9 +70,9 @@ pub(super) async fn survives_interruptions(cluster: &Cluster<'_>, dice: &Dice) -
 }
 
 /// Runs the command with interruptions, then to its end, and once more. Returns its last report.
-async fn restore(cluster: &Cluster<'_>, dice: &Dice) -> Result<Value> {
+async fn restore(cluster: &Cluster<'_>, first: &str, dice: &Dice) -> Result<Value> {
     let context = cluster.context;
-    let command = format!("restore {FILE} --discard-orders {FIRST_CLUSTER} --output json");
+    let command = format!("restore {FILE} --discard-orders {first} --output json");
     sleep(PAUSE).await;
     let dead = if dice.one_in(3) {
         let dead = dice.pick(&cluster.replicas);

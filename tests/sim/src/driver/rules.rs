@@ -54,6 +54,8 @@ pub(super) async fn readiness(cluster: &Cluster<'_>, node: Node, query: &str) ->
 }
 
 pub(super) async fn starts(cluster: &Cluster<'_>, clients: &Clients<'_>) -> Result<()> {
+    let (code, output) = bazaar(cluster.context, "init").await?;
+    ensure!(code == 0, "cannot create the cluster: {output}");
     while !(readiness(cluster, Node::Catalog, "").await.is_ok() && clients.can_trade().await?) {
         ensure!(cluster.context.now() < RESUME_MAX, "the cluster did not start: {}", status(cluster).await?.1);
         sleep(POLL_PAUSE / 10).await;

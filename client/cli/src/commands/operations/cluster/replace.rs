@@ -26,7 +26,7 @@ pub(super) async fn replace(cluster: &LocalCluster, id: ReplicaId) -> Result<()>
     let config = context.cluster()?;
     configured(&config, id)?;
     let name = Name::Replica(id);
-    ensure!(directory.is_bootstrapped(), "the cluster in {} was never ready; start it first", directory.path.display());
+    ensure!(directory.is_bootstrapped(), "{} has no cluster yet; start it first", directory.path.display());
     // Without a leader, every step below would wait in vain.
     cluster.leader().await?;
     // The lock covers the check too. Otherwise two commands could each count on the replica that the other one empties.
@@ -41,7 +41,7 @@ pub(super) async fn replace(cluster: &LocalCluster, id: ReplicaId) -> Result<()>
     }
     drop(lock);
     members::replace(context, id).await?;
-    cluster.wait_ready(name, &config).await
+    cluster.wait_ready(name, &config, false).await
 }
 
 /// Restarts a replica with an empty data directory. The old directory is renamed and kept, in case the user specified

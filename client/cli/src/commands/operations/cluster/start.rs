@@ -19,9 +19,14 @@ use serde::Serialize;
 use super::secure;
 use crate::{
     api::admin::Replica,
-    commands::operations::status,
+    commands::operations::{
+        init::{self, Witnesses},
+        status,
+    },
     context::Context,
-    local_cluster::{FRONTENDS_MAX, LocalCluster, Name, PAUSE, Running, Server, credentials::Credentials, processes},
+    local_cluster::{
+        FRONTENDS_MAX, LocalCluster, Name, PAUSE, READY_TIMEOUT, Running, Server, credentials::Credentials, processes,
+    },
     output::{Report, hint, terminal},
     system::is_suspended,
 };
@@ -114,7 +119,8 @@ pub(super) async fn start(cluster: &LocalCluster, args: &StartArgs, scope: Scope
     if highest > frontends {
         bail!("frontend-{highest} is still running; stop it first, or use --frontends {highest}");
     }
-    directory.choose_cluster_id()?;
+    let needs_init = !directory.is_bootstrapped();
+    let is_new = needs_init && !directory.has_logs()?;
     directory.choose_token()?;
     let mut names = processes(&config, frontends);
     let is_complete = names.iter().all(|name| running.contains_key(name));
@@ -155,6 +161,7 @@ pub(super) async fn start(cluster: &LocalCluster, args: &StartArgs, scope: Scope
     if scope == Scope::All {
         cluster.stop_all().await?;
     }
+    let has_older_processes = servers.len() < names.len();
     let mut started = Vec::new();
     let mut errors = Vec::new();
     for server in &servers {
@@ -167,30 +174,42 @@ pub(super) async fn start(cluster: &LocalCluster, args: &StartArgs, scope: Scope
         }
     }
     drop(lock);
-    let waits = names.iter().filter(|name| !suspended.contains(name)).map(|name| cluster.wait_ready(*name, &config));
+    let waits = names.iter().filter(|name| !suspended.contains(name));
+    let waits = waits.map(|name| cluster.wait_ready(*name, &config, is_new));
+    let creating = async { if needs_init { create(&cluster, &config, has_older_processes).await } else { Ok(()) } };
     let waiting = async {
-        if directory.is_bootstrapped() {
-            errors.extend(join_all(waits).await.into_iter().filter_map(Result::err));
+        if !is_new {
+            let (created, ready) = tokio::join!(creating, join_all(waits));
+            errors.extend(ready.into_iter().chain([created]).filter_map(Result::err));
         } else if errors.is_empty() {
-            errors.extend(try_join_all(waits).await.err());
+            errors.extend(tokio::try_join!(creating, try_join_all(waits)).err());
         }
     };
     context.printer.wait_for("all processes to be ready", waiting).await;
     let lock = directory.lock().await?;
-    // The first start needs every process, because only then can an empty replica become a voter by itself. Later, the
-    // others keep running even without a quorum: a replacement or a restore needs them.
-    if !directory.is_bootstrapped() && !errors.is_empty() {
+    // A new cluster needs every process. Later, the others keep running even without a quorum: a replacement or a
+    // restore needs them.
+    if is_new && !errors.is_empty() {
         for process in started.iter().rev() {
             directory.stop(process).await?;
         }
         return Err(errors.remove(0));
     }
-    directory.note_ready(frontends)?;
+    directory.note_frontends(frontends)?;
     drop(lock);
     errors.iter().for_each(|error| terminal::print_note(&format!("{error:#}")));
     let started = started.iter().map(|process| process.label.name).collect();
     context.printer.print(&report(&cluster, started).await?);
     Ok(())
+}
+
+/// Runs `bazaar init`, which creates the cluster or finds the one that the replicas have, and records its id.
+async fn create(cluster: &LocalCluster, config: &ClusterConfig, has_older_processes: bool) -> Result<()> {
+    // A frontend that this command has just started cannot remember an earlier cluster.
+    let witnesses = if has_older_processes { Witnesses::All } else { Witnesses::Catalog };
+    let report = init::create(&cluster.context, config, witnesses, READY_TIMEOUT, |_| {}).await?;
+    let _lock = cluster.directory.lock().await?;
+    cluster.directory.note_cluster(&report.cluster_id)
 }
 
 /// Creates or renews the certificates and the token, if the user passed `--secure` now or at an earlier start. A

@@ -18,7 +18,7 @@ mod action;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
-use bazaar_protocol::{ClusterId, ReplicaId, api::BootstrapStep};
+use bazaar_protocol::{ClusterId, ReplicaId, api::BootstrapStep, config::ClusterConfig};
 use clap::Args;
 use futures::future::join_all;
 use serde::Serialize;
@@ -43,7 +43,7 @@ use crate::{
     },
 };
 
-const PAUSE: Duration = Duration::from_millis(200);
+const PAUSE: Duration = Duration::from_millis(50);
 /// How long the replicas must have been responding before `init` trusts what they say about an earlier cluster. Within
 /// this time, a replica hears from the catalog and running frontends, and forgets those that have stopped.
 const OBSERVER_TIME: Duration = Duration::from_secs(4);
@@ -60,9 +60,21 @@ pub struct InitArgs {
     unattended: bool,
 }
 
+/// Which processes must have had the chance to report an earlier cluster, before a new one is created.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Witnesses {
+    /// The catalog, if it is running.
+    Any,
+    /// The catalog, which must be running.
+    Catalog,
+    /// The catalog, which must be running, and the frontends. A frontend can remember a cluster that the catalog has
+    /// lost with its disk.
+    All,
+}
+
 #[derive(Debug, Serialize)]
-struct InitReport {
-    cluster_id: ClusterId,
+pub(super) struct InitReport {
+    pub(super) cluster_id: ClusterId,
     /// Whether this call created the cluster, or finished an interrupted one.
     created: bool,
     /// Replicas that do not have the data of this cluster.
@@ -76,12 +88,38 @@ impl Report for InitReport {
     }
 }
 
-/// Runs `bazaar init`. It polls the replicas until the cluster exists, the command must refuse, or `--wait-s` expires.
+/// Runs `bazaar init`.
 pub async fn run(context: &Context, args: InitArgs) -> Result<()> {
     context.must_match_url().await?;
-    let config = context.cluster()?;
-    let replicas = Replica::all(&config, context.frontend.caller());
     let timeout = Duration::from_secs(args.wait_s);
+    let witnesses = if args.unattended { Witnesses::All } else { Witnesses::Any };
+    let note = |why: &str| terminal::print_note(&format!("waiting: {why}"));
+    let report = create(context, &context.cluster()?, witnesses, timeout, note).await?;
+    context.printer.print(&report);
+    if !report.outsiders.is_empty() {
+        status::explain_outage(context).await;
+    }
+    // Bundles start the frontends together with the replicas, so wait until a frontend is ready. In other setups, the
+    // frontends may start only after this command.
+    if report.created && context.has_bundle {
+        let ready = ready::wait(context, &context.frontend, ready::Goal::Ready, timeout).await;
+        ready.with_context(|| {
+            format!("the cluster exists but cannot accept trades yet (see {})", hint::quoted("status"))
+        })?;
+    }
+    Ok(())
+}
+
+/// Polls the replicas until the cluster exists, it must not be created, or `timeout` expires. `on_wait` gets each new
+/// reason for waiting.
+pub(super) async fn create(
+    context: &Context,
+    config: &ClusterConfig,
+    witnesses: Witnesses,
+    timeout: Duration,
+    on_wait: impl Fn(&str),
+) -> Result<InitReport> {
+    let replicas = Replica::all(config, context.frontend.caller());
     let deadline = Instant::now() + timeout;
     let mut last_note = String::new();
     let mut all_respond_since = None;
@@ -101,9 +139,7 @@ pub async fn run(context: &Context, args: InitArgs) -> Result<()> {
         // hear from the catalog and the frontends.
         let is_uncertain = match action {
             InitAction::Refuse(_) => true,
-            // A frontend can remember a cluster that the catalog has lost with its disk. So an unattended run waits for
-            // the frontends even if the catalog has reported in.
-            InitAction::Create(_) => args.unattended || !hears_catalog,
+            InitAction::Create(_) => witnesses == Witnesses::All || !hears_catalog,
             _ => false,
         };
         if is_uncertain && !has_waited {
@@ -111,27 +147,13 @@ pub async fn run(context: &Context, args: InitArgs) -> Result<()> {
             continue;
         }
         let why = match action {
-            InitAction::Create(_) if args.unattended && !hears_catalog => {
+            InitAction::Create(_) if witnesses != Witnesses::Any && !hears_catalog => {
                 "the catalog cannot reach the replicas, and only it knows whether a cluster has run here".to_owned()
             }
             InitAction::Refuse(why) => bail!(CliError::new(Exit::Refused, why)),
             InitAction::Fail(why) => bail!("{why}"),
             action => match run_action(&replicas, action).await {
-                Ok(report) => {
-                    context.printer.print(&report);
-                    if !report.outsiders.is_empty() {
-                        status::explain_outage(context).await;
-                    }
-                    // Bundles start the frontends together with the replicas, so wait until a frontend is ready. In
-                    // other setups, the frontends may start only after this command.
-                    if report.created && context.has_bundle {
-                        let ready = ready::wait(context, &context.frontend, ready::Goal::Ready, timeout).await;
-                        ready.with_context(|| {
-                            format!("the cluster exists but cannot accept trades yet (see {})", hint::quoted("status"))
-                        })?;
-                    }
-                    return Ok(());
-                }
+                Ok(report) => return Ok(report),
                 Err(error) if error.downcast_ref().is_some_and(Failure::is_denied) => {
                     return Err(error.context("cannot create the cluster"));
                 }
@@ -147,7 +169,7 @@ pub async fn run(context: &Context, args: InitArgs) -> Result<()> {
             bail!(CliError::new(Exit::Unavailable, message));
         }
         if why != last_note {
-            terminal::print_note(&format!("waiting: {why}"));
+            on_wait(&why);
             last_note = why;
         }
         tokio::time::sleep(PAUSE).await;
