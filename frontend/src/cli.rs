@@ -124,7 +124,7 @@ fn playground(args: &Args, config: &ClusterConfig) -> Result<Option<Playground>>
     if !config.frontend.public.ip().is_loopback() {
         return Ok(None);
     }
-    Playground::open(script, data, &args.common.config).map(Some)
+    Playground::open(script, data, args.common.config_path()).map(Some)
 }
 
 /// Loads the configuration, moves its ports and its cache log to those of this instance, and applies the flags.

@@ -11,6 +11,7 @@ use bazaar_protocol::{
     config::{ClusterConfig, FrontendConfig},
 };
 use bazaar_runtime::process::{
+    defaults,
     location::{implied_config, is_installed, nearest_config, resolved},
     start::read_cluster_config,
 };
@@ -135,7 +136,7 @@ impl Context {
     /// cluster could be listening at the default address.
     pub(crate) fn must_name_cluster(&self) -> Result<()> {
         if self.args.url.is_none() && !self.config.exists() {
-            let why = "cannot determine which cluster to use; run this in its checkout, or add --config or --url";
+            let why = "cannot determine which cluster to use; run this where you started it, or add --config or --url";
             bail!(CliError::new(Exit::Usage, why));
         }
         Ok(())
@@ -176,6 +177,11 @@ impl Context {
     /// The path of the cluster's configuration file, which may not exist.
     pub fn config_path(&self) -> PathBuf {
         self.config.clone()
+    }
+
+    /// Writes the built-in configuration, if the user has named none and none is found. Returns the new files.
+    pub(crate) fn provide_config(&self) -> Result<Vec<PathBuf>> {
+        if self.args.config.is_some() { Ok(Vec::new()) } else { defaults::provide(&self.config) }
     }
 
     /// Returns a copy of this context whose requests go to the process at `url`.

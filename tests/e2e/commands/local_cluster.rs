@@ -278,6 +278,7 @@ fn a_failed_start_names_the_reason_and_leaves_no_process() -> Result<()> {
     let taken = TcpListener::bind(address)?;
     let error = cluster.fails(&["start"])?;
     ensure!(error.contains(&format!("port {port} is already in use, but frontend needs it")), "{error}");
+    ensure!(!cluster.data().exists(), "the refused start has left a data directory");
     drop(taken);
     // A valid format marker, but no database: only the catalog itself can notice that.
     let catalog = cluster.data().join("catalog");

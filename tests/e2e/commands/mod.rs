@@ -6,6 +6,7 @@ mod cluster_table;
 mod follow;
 mod guides;
 mod hints;
+mod installed;
 mod isolation;
 mod laptop;
 pub(crate) mod local_cluster;

@@ -3,11 +3,7 @@
 use std::fs;
 
 use anyhow::{Context, Result, ensure};
-use bazaar_harness::{
-    Cluster, Name,
-    faults::disk::copy_directory,
-    refusal::{check_error, check_reason},
-};
+use bazaar_harness::{Cluster, Name, faults::disk::copy_directory, refusal::check_error};
 use bazaar_order_raft::state_machine::{
     snapshot::current_generation,
     store::{Faults, StateDb},

@@ -13,7 +13,7 @@ use std::{
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use bazaar_protocol::ClusterId;
 use bazaar_runtime::{
-    process::location::{CONFIG_NOTE, resolved},
+    process::location::{CONFIG_NOTE, config_of, resolved},
     storage::data_dir::{BOOTSTRAPPED_FILE, CLUSTER_ID_FILE, LOCK, MARKER, user_of},
 };
 use tokio::time::{Instant, sleep};
@@ -50,10 +50,37 @@ impl ClusterDirectory {
     }
 
     /// Creates the directory if it does not exist. Only its owner can read it.
-    pub(crate) fn make(&self) -> Result<()> {
+    fn make(&self) -> Result<()> {
         for name in ["run", "log"] {
             let created = DirBuilder::new().recursive(true).mode(0o700).create(self.path.join(name));
             created.with_context(|| format!("cannot create data directory {}", self.path.display()))?;
+        }
+        Ok(())
+    }
+
+    /// Creates the directory if necessary, and acquires its lock.
+    pub(crate) async fn make_and_lock(&self) -> Result<File> {
+        loop {
+            self.make()?;
+            let lock = self.lock().await?;
+            // The command that held the lock may have called `unmake`.
+            if lock.metadata()?.nlink() > 0 {
+                return Ok(lock);
+            }
+        }
+    }
+
+    /// Removes a directory in which no process was ever launched, with what a start has prepared in it. The caller must
+    /// hold the lock.
+    pub(crate) fn unmake(&self) -> Result<()> {
+        if config_of(&self.path).is_some() || !self.data_directories()?.is_empty() {
+            return Ok(());
+        }
+        self.clear()?;
+        fs::remove_file(self.path.join("run/lock"))?;
+        for directory in [self.path.join("run"), self.path.join("log"), self.path.clone()] {
+            // This fails if somebody else has put a file there, which must stay.
+            let _ = fs::remove_dir(directory);
         }
         Ok(())
     }

@@ -16,10 +16,12 @@
 //! requests, the code returns, and `main_with` flushes the log and exits with code 0. Had the code returned an error,
 //! `main_with` would print it on one line and exit with code 1.
 //!
-//! [`location`] finds the configuration and the data, and [`output`] writes to stdout, for the servers and for the CLI.
+//! The servers share three modules with the CLI: [`location`] finds the configuration and the data, [`defaults`] writes
+//! a configuration if there is none, and [`output`] writes to stdout.
 
 pub(crate) mod check;
 pub mod clock;
+pub mod defaults;
 pub mod location;
 pub mod occupant;
 pub(crate) mod offload;

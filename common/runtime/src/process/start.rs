@@ -8,6 +8,7 @@ use std::{
     os::unix::process::CommandExt as _,
     path::{Path, PathBuf},
     process::{Command, ExitCode},
+    sync::LazyLock,
     time::Duration,
 };
 
@@ -35,7 +36,7 @@ use tracing_subscriber::{
 
 use crate::{
     process::{
-        location, open_files,
+        defaults, location, open_files,
         output::{self, print_error},
     },
     security::args::{self, SecurityArgs},
@@ -78,8 +79,7 @@ pub struct Replaced {
 pub struct CommonArgs {
     /// Cluster configuration file [default: config/cluster.toml in the checkout, or /etc/bazaar/cluster.toml].
     #[arg(long, env = "BAZAAR_CONFIG", value_name = "FILE")]
-    #[arg(default_value_os_t = location::nearest_config(false), hide_default_value = true)]
-    pub config: PathBuf,
+    config: Option<PathBuf>,
     /// Log format (logs go to stderr).
     #[arg(long, env = "BAZAAR_LOG_FORMAT", default_value = "text")]
     pub log_format: LogFormat,
@@ -108,10 +108,27 @@ pub enum LogFormat {
 }
 
 impl CommonArgs {
+    /// The path of the configuration file, which may not exist.
+    pub fn config_path(&self) -> &Path {
+        // The search depends on the current directory, which changes when a server enters its data directory.
+        static NEAREST: LazyLock<PathBuf> = LazyLock::new(|| location::nearest_config(false));
+        self.config.as_deref().unwrap_or_else(|| NEAREST.as_path())
+    }
+
+    /// Writes the built-in configuration, if the user has named none and none is found.
+    fn provide_config(&self) -> Result<()> {
+        if self.config.is_none() && !self.check {
+            for file in defaults::provide(self.config_path())? {
+                tracing::info!("created {} with the defaults", file.display());
+            }
+        }
+        Ok(())
+    }
+
     /// Reads the configuration file, and applies the TLS and token flags to it. Fails if tokens are enabled without
     /// TLS.
     pub fn load_config(&self) -> Result<ClusterConfig> {
-        let mut config = read_cluster_config(&anchor::from_start(&self.config))?;
+        let mut config = read_cluster_config(&anchor::from_start(self.config_path()))?;
         self.security.apply(&mut config, |file| self.beside_config(file))?;
         // These files are read again after the server has entered its data directory.
         let tokens = config.auth.iter_mut().map(|auth| &mut auth.tokens);
@@ -124,12 +141,12 @@ impl CommonArgs {
 
     /// Resolves a path from the configuration file. Relative paths are resolved against that file's directory.
     pub fn beside_config(&self, path: &str) -> PathBuf {
-        self.config.parent().unwrap_or(Path::new(".")).join(path)
+        self.config_path().parent().unwrap_or(Path::new(".")).join(path)
     }
 
     /// The data directory of `process`, such as `replica-2`, if it has no `--data`: the one that `bazaar cluster` uses.
     pub fn default_data(&self, process: &str) -> PathBuf {
-        location::resolved(&location::implied_data(&self.config)).join(process)
+        location::resolved(&location::implied_data(self.config_path())).join(process)
     }
 
     /// Sets up logging, and the export of traces if there is a collector.
@@ -256,6 +273,7 @@ where
     let result = runtime.and_then(|runtime| {
         let traces = common.start_telemetry()?;
         open_files::raise_limit(CONNECTIONS_MIN)?;
+        common.provide_config()?;
         let result = runtime.block_on(async {
             let shutdown = CancellationToken::new();
             cancel_on_signal(shutdown.clone())?;

@@ -342,8 +342,7 @@ async fn reset(cluster: &LocalCluster, is_confirmed: bool) -> Result<String> {
         ensure!(agrees, CliError::new(Exit::Usage, "not confirmed; nothing changed"));
     }
     // A restored cluster that was never started has no directory for the lock file yet, so create the directory.
-    directory.make()?;
-    let _lock = directory.lock().await?;
+    let _lock = directory.make_and_lock().await?;
     for name in configured(cluster) {
         match cluster.must_not_run_by_hand(name).await {
             // It has no data, but it is in the way of the next cluster.

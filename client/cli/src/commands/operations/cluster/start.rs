@@ -11,6 +11,7 @@ use bazaar_protocol::{
     ReplicaId,
     config::{ClusterConfig, stocks_file::parse_stocks},
 };
+use bazaar_runtime::process::defaults;
 use bazaar_shop::StockName;
 use clap::Args;
 use futures::future::{join_all, try_join_all};
@@ -101,62 +102,40 @@ impl Report for StartReport {
     }
 }
 
+/// A start that has passed its checks.
+struct Plan {
+    /// The cluster, with its credentials loaded.
+    cluster: LocalCluster,
+    config: ClusterConfig,
+    frontends: u16,
+    /// All processes.
+    names: Vec<Name>,
+    /// The processes to launch.
+    servers: Vec<Server>,
+    /// The processes that the user has started by hand, and suspended.
+    suspended: Vec<Name>,
+}
+
 /// Starts the processes in `scope`, and waits for them. Succeeds if the cluster can trade, and says what is missing.
 pub(super) async fn start(cluster: &LocalCluster, args: &StartArgs, scope: Scope) -> Result<()> {
     let LocalCluster { context, directory } = cluster;
-    let config = context.cluster()?;
-    directory.make()?;
-    let lock = directory.lock().await?;
-    cluster.must_have_its_data()?;
-    // The processes that keep running.
-    let running = if scope == Scope::All { BTreeMap::new() } else { directory.all_running()? };
-    if !directory.is_bootstrapped() {
-        directory.remove_stray_notes()?;
-    }
-    // `highest` is the highest number of a running frontend, or 1 if none runs. Frontends sort last among the names.
-    let highest = if let Some((Name::Frontend(number), _)) = running.last_key_value() { *number } else { 1 };
-    let frontends = args.frontends.unwrap_or_else(|| directory.frontends().max(highest));
-    if highest > frontends {
-        bail!("frontend-{highest} is still running; stop it first, or use --frontends {highest}");
-    }
+    let had_directory = directory.path.exists();
+    let lock = directory.make_and_lock().await?;
+    let mut new_files = Vec::new();
+    let planning = async {
+        new_files = context.provide_config()?;
+        plan(cluster, args, scope).await
+    };
+    // A first start that is refused leaves nothing behind. Later commands would take its files for a cluster.
+    let Plan { cluster, config, frontends, mut names, servers, suspended } = planning.await.inspect_err(|_| {
+        defaults::withdraw(&new_files);
+        if !had_directory {
+            let _ = directory.unmake();
+        }
+    })?;
+    new_files.iter().for_each(|file| terminal::print_note(&format!("created {} with the defaults", file.display())));
     let needs_init = !directory.is_bootstrapped();
     let is_new = needs_init && !directory.has_logs()?;
-    directory.choose_token()?;
-    let mut names = processes(&config, frontends);
-    let is_complete = names.iter().all(|name| running.contains_key(name));
-    if !is_complete || Credentials::of(directory).is_none() {
-        ensure!(
-            !args.secure || running.is_empty() || Credentials::of(directory).is_some(),
-            "the cluster is already running without --secure; stop it first with: {}",
-            hint::command("cluster stop")
-        );
-        prepare_credentials(cluster, &config, args)?;
-    }
-    let cluster = cluster.connected()?;
-    let mut servers = cluster.check(&names, &config).await?;
-    note_outdated(&cluster, &servers, &running)?;
-    // Fail if the addresses or the TLS settings have changed since the running processes were started. Neither this
-    // command nor a new process could reach those processes.
-    for other in running.values() {
-        servers.iter().try_for_each(|server| server.must_be_reachable_from(other))?;
-        let had_tls = ClusterConfig::parse(&other.label.config_text).is_ok_and(|earlier| earlier.tls.is_some());
-        ensure!(
-            had_tls == config.tls.is_some(),
-            "[tls] was added or removed; restart all processes with: {}",
-            hint::command("cluster restart")
-        );
-    }
-    servers.retain(|server| !running.contains_key(&server.name));
-    let mut suspended = Vec::new();
-    for &name in &names {
-        if let Some(pid) = cluster.pid_by_hand(name).await {
-            terminal::print_note(&format!("{name} was started by hand (pid {pid}), and is left alone"));
-            // A suspended process would only use up the timeout. The status says what to do about it.
-            suspended.extend(is_suspended(pid).then_some(name));
-            servers.retain(|server| server.name != name);
-        }
-    }
-    servers.iter().try_for_each(|server| server.must_have_ports(directory))?;
     // Everything is checked before any process stops, so that a configuration error leaves the cluster running.
     if scope == Scope::All {
         cluster.stop_all().await?;
@@ -201,6 +180,61 @@ pub(super) async fn start(cluster: &LocalCluster, args: &StartArgs, scope: Scope
     let started = started.iter().map(|process| process.label.name).collect();
     context.printer.print(&report(&cluster, started).await?);
     Ok(())
+}
+
+/// Prepares the directory, and checks that the processes in `scope` can start. The caller must hold the lock.
+async fn plan(cluster: &LocalCluster, args: &StartArgs, scope: Scope) -> Result<Plan> {
+    let LocalCluster { context, directory } = cluster;
+    let config = context.cluster()?;
+    cluster.must_have_its_data()?;
+    // The processes that keep running.
+    let running = if scope == Scope::All { BTreeMap::new() } else { directory.all_running()? };
+    if !directory.is_bootstrapped() {
+        directory.remove_stray_notes()?;
+    }
+    // `highest` is the highest number of a running frontend, or 1 if none runs. Frontends sort last among the names.
+    let highest = if let Some((Name::Frontend(number), _)) = running.last_key_value() { *number } else { 1 };
+    let frontends = args.frontends.unwrap_or_else(|| directory.frontends().max(highest));
+    if highest > frontends {
+        bail!("frontend-{highest} is still running; stop it first, or use --frontends {highest}");
+    }
+    directory.choose_token()?;
+    let names = processes(&config, frontends);
+    let is_complete = names.iter().all(|name| running.contains_key(name));
+    if !is_complete || Credentials::of(directory).is_none() {
+        ensure!(
+            !args.secure || running.is_empty() || Credentials::of(directory).is_some(),
+            "the cluster is already running without --secure; stop it first with: {}",
+            hint::command("cluster stop")
+        );
+        prepare_credentials(cluster, &config, args)?;
+    }
+    let cluster = cluster.connected()?;
+    let mut servers = cluster.check(&names, &config).await?;
+    note_outdated(&cluster, &servers, &running)?;
+    // Fail if the addresses or the TLS settings have changed since the running processes were started. Neither this
+    // command nor a new process could reach those processes.
+    for other in running.values() {
+        servers.iter().try_for_each(|server| server.must_be_reachable_from(other))?;
+        let had_tls = ClusterConfig::parse(&other.label.config_text).is_ok_and(|earlier| earlier.tls.is_some());
+        ensure!(
+            had_tls == config.tls.is_some(),
+            "[tls] was added or removed; restart all processes with: {}",
+            hint::command("cluster restart")
+        );
+    }
+    servers.retain(|server| !running.contains_key(&server.name));
+    let mut suspended = Vec::new();
+    for &name in &names {
+        if let Some(pid) = cluster.pid_by_hand(name).await {
+            terminal::print_note(&format!("{name} was started by hand (pid {pid}), and is left alone"));
+            // A suspended process would only use up the timeout. The status says what to do about it.
+            suspended.extend(is_suspended(pid).then_some(name));
+            servers.retain(|server| server.name != name);
+        }
+    }
+    servers.iter().try_for_each(|server| server.must_have_ports(directory))?;
+    Ok(Plan { cluster, config, frontends, names, servers, suspended })
 }
 
 /// Runs `bazaar init`, which creates the cluster or finds the one that the replicas have, and records its id.

@@ -1,0 +1,56 @@
+//! The configuration and the stocks that are built into the binaries.
+//!
+//! `cargo install` copies only binaries. So a start that finds no configuration writes these files to `config/` in the
+//! current directory. From then on, that directory works like a checkout, and the user has files to edit.
+
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+};
+
+use anyhow::{Context, Result};
+
+use super::location::{CONFIG_DEFAULT, config_of, implied_data};
+
+/// The configuration comes last, because a process that finds it expects the stocks too.
+const FILES: [(&str, &str); 2] = [
+    ("config/stocks.toml", include_str!("../../../../config/stocks.toml")),
+    (CONFIG_DEFAULT, include_str!("../../../../config/cluster.toml")),
+];
+
+/// Writes the built-in files if the search for a configuration has found none. `implied` is the result of that search;
+/// never pass a file that the user has named. Returns the new files.
+pub fn provide(implied: &Path) -> Result<Vec<PathBuf>> {
+    if implied != Path::new(CONFIG_DEFAULT) || implied.is_symlink() || implied.exists() {
+        return Ok(Vec::new());
+    }
+    // A cluster that has lost its configuration must not fall back to the defaults, which have neither TLS nor tokens.
+    if config_of(&implied_data(implied)).is_some() {
+        return Ok(Vec::new());
+    }
+    let mut written = Vec::new();
+    for (file, text) in FILES.map(|(file, text)| (Path::new(file), text)) {
+        if !file.exists() {
+            write(file, text).with_context(|| {
+                format!("cannot create {}; run this in another directory, or add --config", file.display())
+            })?;
+            written.push(file.to_owned());
+        }
+    }
+    Ok(written)
+}
+
+/// Deletes the `files` that [`provide`] has written, and their directory if that is then empty.
+pub fn withdraw(files: &[PathBuf]) {
+    for file in files.iter().rev() {
+        let _ = fs::remove_file(file);
+        let _ = file.parent().map(fs::remove_dir);
+    }
+}
+
+/// Writes a file atomically, because several servers may start at once.
+fn write(file: &Path, text: &str) -> io::Result<()> {
+    let draft = file.with_extension(format!("new-{}", std::process::id()));
+    file.parent().map_or(Ok(()), fs::create_dir_all)?;
+    fs::write(&draft, text).and_then(|()| fs::rename(&draft, file)).inspect_err(|_| drop(fs::remove_file(&draft)))
+}
