@@ -6,12 +6,10 @@ use anyhow::{Context, Result};
 use bazaar_protocol::{Address, config::stocks_file::parse_stocks};
 use bazaar_runtime::{
     CommonArgs, bind, check,
-    process::{
-        output,
-        start::{main_with, read_config_file},
-    },
+    process::{output, start::main_with},
     security::tls::Identity,
     storage::{anchor, data_dir::DataDir},
+    text_file,
 };
 use clap::Parser;
 use tokio_util::sync::CancellationToken;
@@ -47,7 +45,8 @@ pub fn main() -> ExitCode {
 async fn start(args: Args, shutdown: CancellationToken) -> Result<()> {
     let config = args.common.load_config()?;
     let file = args.stocks.unwrap_or_else(|| args.common.beside_config(&config.catalog.stocks));
-    let stocks = parse_stocks(&read_config_file(&file)?).with_context(|| file.display().to_string())?;
+    let stocks =
+        parse_stocks(&text_file::read(&file, text_file::STOCKS)?).with_context(|| file.display().to_string())?;
     for listing in &stocks {
         listing.name.check_listable().with_context(|| file.display().to_string())?;
     }

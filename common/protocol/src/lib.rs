@@ -13,6 +13,7 @@
 //! | [`error`] | The one error type that clients see. |
 //! | [`connection`] | Where a token may be sent, and what a failed connection means. |
 //! | [`config`] | The files that operators write. |
+//! | [`input`] | Numbers and other text that people type. |
 //! | [`status`] | What processes report about themselves, and what that means for the cluster. |
 //! | [`delay_budget`], [`monotonic_time`] | Lease arithmetic shared by several servers. |
 //! | [`limits`], [`text`] | Request size limits and human-readable operations. |
@@ -54,6 +55,8 @@ pub mod connection;
 #[cfg(feature = "internal")]
 pub mod delay_budget;
 pub mod error;
+#[cfg(feature = "internal")]
+pub mod input;
 #[cfg(feature = "internal")]
 pub mod internal;
 pub mod limits;

@@ -15,6 +15,7 @@
 //! | [`security`] | Encrypts connections, and decides who may send which request. |
 //! | [`telemetry`] | Writes logs, metrics, traces and warnings. |
 //! | [`storage`], [`backup`] | Guard the data directory and its disk, and define the format of a backup. |
+//! | [`text_file`] | Reads the text files that users name, up to a size limit. |
 //! | [`openapi`] | Builds the description of a listener's API from its handlers. |
 //!
 //! # Invariants
@@ -52,6 +53,7 @@ pub mod process;
 pub mod security;
 pub mod storage;
 pub mod telemetry;
+pub mod text_file;
 
 pub use crate::{
     client::{CallError, Caller},

@@ -14,12 +14,13 @@ use bazaar_runtime::{
     Caller, SecurityArgs,
     client::UserToken,
     security::tls::{Connector, Identity},
+    text_file,
 };
 use clap::Args;
 use reqwest::header::HeaderValue;
 
 use crate::{
-    api::operator::OperatorConfig,
+    api::operator::{OPERATOR_FILE, OperatorConfig},
     output::exit::{CliError, Exit},
 };
 
@@ -59,7 +60,9 @@ pub struct Access {
 impl AccessArgs {
     /// Loads the certificates and chooses the token. Where a flag is missing, the value comes from the configuration
     /// file `config`, or from `operator`, the settings in the operator's bundle.
-    pub fn resolve(self, config: &Path, operator: Option<OperatorConfig>) -> Result<Access> {
+    pub fn resolve(mut self, config: &Path, operator: Option<OperatorConfig>) -> Result<Access> {
+        // `$(cat FILE)` keeps the carriage return and the byte order mark of a file that was saved on Windows.
+        self.token = self.token.map(|token| token.trim_start_matches('\u{feff}').trim().to_owned());
         let connector = self.connector(tls_of(config, &Identity::Operator.to_string()))?;
         let variables = self.variables();
         let token_over_http = self.token_over_http;
@@ -68,8 +71,12 @@ impl AccessArgs {
         let authorization = self.token.or(bundle_token).map(|token| format!("Bearer {token}"));
         let mut token = None;
         if let Some(text) = &authorization {
-            let invalid = || CliError::new(Exit::Usage, "the token in --token has invalid characters");
-            let mut value = HeaderValue::from_str(text).map_err(|_| invalid())?;
+            if let Some(stray) = text.chars().find(|character| !matches!(character, ' '..='~')) {
+                let source = if has_bundle_token { OPERATOR_FILE } else { "--token or BAZAAR_TOKEN" };
+                let message = format!("the token in {source} has the invalid character {stray:?}; pass only the token");
+                bail!(CliError::new(Exit::Usage, message));
+            }
+            let mut value = HeaderValue::from_str(text).expect("printable ASCII is valid in a header");
             value.set_sensitive(true);
             token = Some(UserToken { authorization: value, over_http: token_over_http });
         }
@@ -110,7 +117,7 @@ impl AccessArgs {
 /// Reads the configuration as a server would, which means that environment variables can override its security
 /// settings. Returns `None` if the file cannot be read or is invalid.
 pub(crate) fn config_of_servers(path: &Path) -> Option<ClusterConfig> {
-    let text = std::fs::read_to_string(path).ok()?;
+    let text = text_file::read(path, text_file::SETTINGS).ok()?;
     let mut config = ClusterConfig::parse(&text).ok()?;
     let directory = path.parent().unwrap_or(Path::new("."));
     SecurityArgs::from_environment().ok()?.apply(&mut config, |file| directory.join(file)).ok()?;

@@ -34,6 +34,8 @@ pub(crate) const LOG_ENTRIES_MAX: usize = 1_000;
 #[derive(Debug, Default)]
 pub(crate) struct FakeState {
     pub(crate) stocks: BTreeMap<StockName, StockView>,
+    /// The stocks that only the inventory shows.
+    pub(crate) removed: Vec<StockView>,
     pub(crate) orders: Vec<OrderView>,
     /// The ids of the open holds.
     pub(crate) holds: BTreeSet<u64>,
@@ -421,12 +423,12 @@ async fn digest(State(state): Shared, Query(query): Query<HashMap<String, u64>>)
 
 async fn inventory(State(state): Shared) -> Json<Value> {
     let state = state.lock();
-    let listed = |stock: &StockView| {
+    let record = |stock: &StockView| {
         let mut value = serde_json::to_value(stock).unwrap();
-        value["removed"] = false.into();
+        value["removed"] = (!state.stocks.contains_key(&stock.name)).into();
         value
     };
-    let stocks: Vec<_> = state.stocks.values().map(listed).collect();
+    let stocks: Vec<_> = state.stocks.values().chain(&state.removed).map(record).collect();
     let events = state.orders.len() as u64 + 1 + state.late_events;
     Json(json!({"data": {"log_index": state.orders.len(), "events": events, "stocks": stocks}}))
 }

@@ -3,6 +3,7 @@
 mod commands;
 mod exits;
 mod fake;
+mod files;
 mod pages;
 mod stocks;
 mod streams;

@@ -20,7 +20,7 @@ async fn an_import_changes_nothing_if_the_file_has_a_fault_and_retries_every_cha
     let stderr = text(&output.stderr);
     assert_eq!(output.status.code(), Some(2), "{stderr}");
     assert!(
-        stderr.contains("line 3: price must look like 1234.50") && stderr.contains("line 4: expected 3 values"),
+        stderr.contains("line 3: column \"price\" has \"cheap\"") && stderr.contains("line 4: expected 3 values"),
         "{stderr}"
     );
     assert!(fake.state().keys.is_empty(), "a change was sent");

@@ -32,7 +32,7 @@ pub const HEALTH_CHECK_INTERVAL_MS_MAX: u64 = 1_000;
 
 /// An error in a configuration or stocks file, as one line of text. Callers add the file name.
 #[derive(Debug, thiserror::Error)]
-#[error("{0}")]
+#[error("{:.2000}", crate::input::escaped(.0))]
 pub struct ConfigError(pub String);
 
 /// `config/cluster.toml`: the addresses and settings of all processes. All machines have the same file.
@@ -407,11 +407,12 @@ impl ClusterConfig {
 /// Parses TOML. An error is one line, such as
 /// `line 2: frontend.trade_deadline_ms: expected milliseconds as a whole number, got "5s"`.
 pub fn parse_toml<T: DeserializeOwned>(text: &str) -> Result<T, ConfigError> {
+    toml::de::DeTable::parse(text).map_err(|error| ConfigError(crate::input::toml_syntax_error(text, 1, &error)))?;
     toml::from_str(text).map_err(|error| toml_error(text, error))
 }
 
 /// Rewrites a TOML parse error as one line, with the line number in `text` and the setting name.
-pub(crate) fn toml_error(text: &str, mut error: toml::de::Error) -> ConfigError {
+fn toml_error(text: &str, mut error: toml::de::Error) -> ConfigError {
     let span = error.span().unwrap_or_default();
     let line = text.get(..span.start).unwrap_or_default().matches('\n').count() + 1;
     let message = match error.message() {

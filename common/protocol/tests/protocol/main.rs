@@ -3,4 +3,6 @@
 mod bodies;
 mod delay_budget;
 mod imports;
+mod numbers;
 mod records;
+mod spellings;

@@ -196,8 +196,7 @@ fn errors_in_the_configuration_name_the_line_the_setting_and_the_value() {
 fn stocks_are_the_same_in_toml_and_in_csv() {
     let toml = "[[stock]]\nname = \"A\"\nprice = 1.5\nquantity = 1_000\nmax_quantity = 2000\n\n\
                 [[stock]]\nname = \"B\"\nprice = 2\nquantity = 0\n";
-    let csv =
-        "\u{feff}# from a spreadsheet\r\nName,Quantity,Price,max_quantity\r\n\"A\", 1000, 1.50, 2000\r\n\r\nB,0,2,\r\n";
+    let csv = "# from a spreadsheet\r\nName,Quantity,Price,max_quantity\r\n\"A\", 1000, 1.50, 2000\r\n\r\nB,0,2,\r\n";
     let stocks = parse_stocks(toml).unwrap();
     assert_eq!(parse_stocks(csv).unwrap(), stocks);
     let commands: Vec<String> = stocks.iter().map(command_line).collect();
@@ -208,20 +207,20 @@ fn stocks_are_the_same_in_toml_and_in_csv() {
 #[test]
 fn every_fault_in_a_file_with_stocks_is_named_with_its_line() {
     let error = |text: &str| parse_stocks(text).unwrap_err().to_string();
-    let toml = "[[stock]]\nname = \"A#B\"\nprice = 1.005\nquantity = -1\n[[stock]]\nname = \"A\"\ncolour = true\nquantity = 5\n";
+    let toml = "[[stock]]\nname = \"A#B\"\nprice = 0.005\nquantity = -1\n[[stock]]\nname = \"A\"\ncolour = true\nquantity = 5\n";
     let expected = [
-        "line 2: stock name must be 1 to 64 letters, digits, inner spaces or ._-^/$+=:@&, got \"A#B\"",
-        "line 3: price must look like 1234.50: digits, a point, and at most two decimals, got \"1.005\"",
-        "line 4: expected a whole number from 0 to 1000000000000000, in digits only, got \"-1\"",
-        "line 5: price is missing",
+        "line 2: name has \"A#B\": stock name must be 1 to 64 letters, digits, inner spaces or ._-^/$+=:@&",
+        "line 3: price has \"0.005\": expected a price from 0 to 1000000000, with at most two decimals",
+        "line 4: quantity has \"-1\": expected a whole number from 0 to 1000000000000000",
+        "line 5: price has no value",
         "line 7: unknown field \"colour\", expected one of name, price, quantity, max_quantity, sellers, max_per_account",
     ];
     assert_eq!(error(toml), expected.join("; "));
     let csv = "name,price,quantity,max_quantity\nA,1,1,\nB,1,1\nA,2,1,0\nC,free,7,5\nD,1,7,5\nA,2,1,\n";
     let expected = [
-        "line 3: expected 4 values to match the header, got 3",
-        "line 4: expected a whole number from 1 to 1000000000000000, in digits only, got \"0\"",
-        "line 5: price must look like 1234.50: digits, a point, and at most two decimals, got \"free\"",
+        "line 3: expected 4 values to match the header, got 3 in \"B,1,1\"",
+        "line 4: column \"max_quantity\" has \"0\": expected a whole number from 1 to 1000000000000000",
+        "line 5: column \"price\" has \"free\": expected a price from 0 to 1000000000, with at most two decimals",
         "line 6: the quantity of 7 exceeds max_quantity, which is 5",
         "line 7: stock A is already on line 2",
     ];
@@ -229,7 +228,7 @@ fn every_fault_in_a_file_with_stocks_is_named_with_its_line() {
     for empty in ["", "# nothing\n", "name,price,quantity\n", "stock = []"] {
         assert!(error(empty).starts_with("no stocks"), "{empty:?}");
     }
-    assert!(error("[[stock]]\nname = ").starts_with("line 2: "));
+    assert!(error("[[stock]]\nname = ").starts_with("line 2, column 8: "));
     assert_eq!(error("[[stocks]]"), "line 1: expected [[stock]], got \"stocks\"");
 }
 

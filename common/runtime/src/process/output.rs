@@ -65,6 +65,6 @@ fn report_failure() -> bool {
 /// Prints an error with its causes on one line of stderr.
 pub fn print_error(error: &anyhow::Error) {
     let text = format!("{error:#}");
-    let line = format!("error: {}\n", text.trim().replace('\n', " "));
+    let line = format!("error: {}\n", bazaar_protocol::input::escaped(&text.trim().replace('\n', " ")));
     LOGS.push_last(&line);
 }

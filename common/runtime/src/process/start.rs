@@ -213,7 +213,7 @@ pub fn read_cluster_config(path: &Path) -> Result<ClusterConfig> {
 
 /// Reads a text file. Errors include the path.
 pub fn read_config_file(path: &Path) -> Result<String> {
-    std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))
+    crate::text_file::read(path, crate::text_file::SETTINGS)
 }
 
 /// Binds a listener. `what` identifies it in errors, such as "the frontend's public listener".

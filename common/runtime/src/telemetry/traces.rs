@@ -273,7 +273,7 @@ fn http_client(url: &str) -> Result<reqwest::blocking::Client> {
         // A redirect would take the credentials in the headers to another host, perhaps without TLS.
         .redirect(Policy::none())
         .timeout((timeout_ms > 0).then(|| Duration::from_millis(timeout_ms)));
-    let read = |file: &str| std::fs::read_to_string(file).with_context(|| format!("cannot read {file}"));
+    let read = |file: &str| crate::text_file::read(file, crate::text_file::SETTINGS);
     if let Some(file) = setting("CERTIFICATE") {
         let cas = Certificate::from_pem_bundle(read(&file)?.as_bytes()).ok().filter(|cas| !cas.is_empty());
         client = client.tls_certs_only(cas.with_context(|| format!("{file} has no valid certificate in PEM format"))?);

@@ -109,6 +109,38 @@ async fn a_changed_file_is_reloaded_and_no_mistake_keeps_a_token_alive() {
     assert!(again(content() + mistake).is_ok());
 }
 
+#[tokio::test]
+async fn a_file_that_cannot_be_read_as_a_whole_keeps_the_previous_tokens() {
+    let dir = TempDir::new().unwrap();
+    let auth = auth(&dir, false);
+    let is_valid_with = |bytes: &[u8]| {
+        fs::write(dir.path().join("tokens.toml"), bytes).unwrap();
+        auth.reload();
+        [TRADER, READER].map(|token| checked(&auth, &[&format!("Bearer {token}")], Permission::Read).is_ok())
+    };
+    let utf16 = |text: &str| text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>();
+    let curly = |text: &str| text.replace('"', "”").into_bytes();
+    for ruined in [
+        utf16(&content()),
+        [content().into(), utf16(&entry("new", "new", "\"read\"", ""))].concat(),
+        curly(&content()),
+        content().replace('\n', "\r").into(),
+        b"[frontend]\nui = true\n".into(),
+        "#\n".repeat(1 << 20).into(),
+    ] {
+        assert_eq!(is_valid_with(&ruined), [true, true]);
+    }
+    // With a byte order mark, UTF-16 is readable.
+    let only_reader = entry("page", READER, "\"read\"", "");
+    assert_eq!(is_valid_with(&utf16(&format!("\u{feff}{only_reader}"))), [false, true]);
+    // A token that was deleted or commented out is revoked, even if nothing else is valid.
+    for revoked in [curly(&entry("till", TRADER, "\"read\"", "")), only_reader.replace("hash", "# hash").into(), vec![]]
+    {
+        assert_eq!(is_valid_with(content().as_bytes()), [true, true]);
+        assert_eq!(is_valid_with(&revoked), [false, false]);
+    }
+}
+
 #[test]
 fn invalid_files_are_rejected() {
     let short = "[[token]]\nname = \"a\"\nhash = \"abc\"\nscopes = [\"read\"]\n".to_owned();

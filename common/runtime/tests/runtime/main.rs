@@ -3,4 +3,5 @@
 mod auth;
 mod calls;
 mod limits;
+mod text_files;
 mod tls;

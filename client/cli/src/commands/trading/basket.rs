@@ -1,15 +1,16 @@
 //! `bazaar basket`: trades several stocks atomically, or reserves them in a hold until they are paid for.
 
-use std::{
-    fs, io,
-    path::{Path, PathBuf},
-};
+use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, anyhow};
-use bazaar_protocol::ErrorKind;
-use bazaar_protocol::api::baskets::{
-    BasketBody, BasketChangeBody, BasketReturn, BasketReturnBody, BasketView, ConfirmBody, LineBody, PricedLineView,
+use bazaar_protocol::{
+    ErrorKind,
+    api::baskets::{
+        BasketBody, BasketChangeBody, BasketReturn, BasketReturnBody, BasketView, ConfirmBody, LineBody, PricedLineView,
+    },
+    input::{self, numbers, quoted},
 };
+use bazaar_runtime::text_file;
 use bazaar_shop::{
     AccountId, IdempotencyKey, KeyScope, Operation, Reference,
     basket::BasketState,
@@ -23,10 +24,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use stock_bazaar::{Pages, new_key, types::BasketFilter};
 
-use super::{
-    change::{Change, Changed},
-    trade::parse_quantity,
-};
+use super::change::{Change, Changed};
 use crate::{
     api::frontend::explained,
     context::Context,
@@ -173,7 +171,8 @@ struct ReturnArgs {
 fn parse_returned(text: &str) -> Result<ReturnedLine, String> {
     let form = "expected INDEX:QUANTITY, such as 0:2";
     let (index, quantity) = text.split_once(':').ok_or(form)?;
-    Ok(ReturnedLine { index: index.parse().map_err(|_| form)?, quantity: parse_quantity(quantity)? })
+    let quantity = numbers::trade_quantity(quantity).map_err(|invalid| invalid.0)?;
+    Ok(ReturnedLine { index: index.parse().map_err(|_| form)?, quantity })
 }
 
 #[derive(Debug, Args)]
@@ -306,10 +305,7 @@ fn name_lines(context: &Context, mut error: CliError, numbers: &[usize], lines: 
 /// the same as [`parse_lines`].
 fn read_lines(words: &[String], file: Option<PathBuf>) -> Result<(Vec<usize>, Vec<LineBody>)> {
     let text = match file {
-        Some(file) if file == Path::new("-") => {
-            io::read_to_string(io::stdin()).context("cannot read standard input")?
-        }
-        Some(file) => fs::read_to_string(&file).with_context(|| format!("cannot read {}", file.display()))?,
+        Some(file) => text_file::read_or_stdin(&file, text_file::BASKET)?,
         None => words.chunks(3).map(|line| line.join(" ") + "\n").collect(),
     };
     Ok(parse_lines(&text)?)
@@ -318,11 +314,10 @@ fn read_lines(words: &[String], file: Option<PathBuf>) -> Result<(Vec<usize>, Ve
 /// Parses the lines of a basket, skipping blank ones. Returns two lists of equal length: the line numbers in the text,
 /// counted from 1, and the parsed lines.
 fn parse_lines(text: &str) -> Result<(Vec<usize>, Vec<LineBody>), CliError> {
-    // Skip the byte order mark (U+FEFF) that some editors write.
-    let numbered = (1..).zip(text.trim_start_matches('\u{feff}').lines().map(str::trim));
+    let numbered = (1..).zip(input::lines(text).map(str::trim));
     let parsed = numbered.filter(|(_, line)| !line.is_empty()).map(|(number, line)| match parse_line(line) {
         Ok(line) => Ok((number, line)),
-        Err(error) => Err(CliError::new(Exit::Usage, format!("invalid line {number} '{line:.100}': {error}"))),
+        Err(error) => Err(CliError::new(Exit::Usage, format!("invalid line {number} {}: {error}", quoted(line)))),
     });
     parsed.collect()
 }
@@ -335,12 +330,16 @@ fn parse_line(line: &str) -> Result<LineBody> {
     // The amount has the form `QUANTITY[=PRICE][@LIMIT_PRICE]`. Split it at `@` first, and then at `=`.
     let mut limited = amount.splitn(2, '@');
     let mut priced = limited.next().unwrap_or_default().splitn(2, '=');
+    let quantity = numbers::trade_quantity(priced.next().unwrap_or_default());
+    let price = |text: Option<&str>, what: &str| {
+        text.map(numbers::price).transpose().map_err(|invalid| anyhow!("{what}: {invalid}"))
+    };
     Ok(LineBody {
-        side: side.parse().context(LINE_FORM)?,
+        side: side.to_lowercase().parse().context(LINE_FORM)?,
         name: name.trim().parse()?,
-        quantity: parse_quantity(priced.next().unwrap_or_default()).map_err(|error| anyhow!("{error}; {LINE_FORM}"))?,
-        price: priced.next().map(str::parse).transpose()?,
-        limit_price: limited.next().map(str::parse).transpose()?,
+        quantity: quantity.map_err(|invalid| anyhow!("quantity: {invalid}; {LINE_FORM}"))?,
+        price: price(priced.next(), "price")?,
+        limit_price: price(limited.next(), "limit price")?,
     })
 }
 
@@ -473,7 +472,7 @@ mod tests {
 
     #[test]
     fn lines_keep_their_numbers_and_names_may_contain_any_separator() {
-        let (numbers, lines) = parse_lines("\u{feff}buy BANK  CHARGES 2 3\r\n\n sell\ta@b:1   4@1.5 \n").unwrap();
+        let (numbers, lines) = parse_lines("Buy BANK  CHARGES 2 3\r\n\n sell\ta@b:1   4@1.5 \n").unwrap();
         assert_eq!(numbers, [1, 3]);
         let expected = json!([
             {"type": "buy", "name": "BANK  CHARGES 2", "quantity": 3},
@@ -488,7 +487,7 @@ mod tests {
             ["buy A", "buy  3", "A 3 buy", "buy 3 A", "buy A 0", "buy A -1", "buy A 1@", "buy A 1@0.001", "buy Ä 1"]
         {
             let error = parse_lines(&format!("buy A 1\n{line}")).unwrap_err().to_string();
-            assert!(error.starts_with(&format!("invalid line 2 '{line}': ")), "{error}");
+            assert!(error.starts_with(&format!("invalid line 2 {line:?}: ")), "{error}");
         }
     }
 }

@@ -4,6 +4,7 @@ use anyhow::Result;
 use bazaar_protocol::{
     ClusterId, ClusterNumber, ErrorKind,
     api::{OrderView, TradeBody, baskets::ReturnBody},
+    input::numbers,
     text::shell_word,
 };
 use bazaar_shop::{AccountId, Cents, IdempotencyKey, Quantity, Reference, Side, StockName};
@@ -47,7 +48,7 @@ pub struct TradeArgs {
     /// Name of the stock.
     pub name: StockName,
     /// Quantity, from 1 to 1000000000.
-    #[arg(value_parser = parse_quantity, allow_negative_numbers = true)]
+    #[arg(value_parser = numbers::trade_quantity, allow_negative_numbers = true)]
     pub quantity: Quantity,
     /// Number of sequential trades.
     #[arg(short = 'n', long, value_name = "TIMES", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=REPEATS_MAX))]
@@ -57,10 +58,10 @@ pub struct TradeArgs {
     #[arg(long)]
     pub key: Option<IdempotencyKey>,
     /// Reject a buy at a higher price, or a sell at a lower one.
-    #[arg(long, value_name = "PRICE", allow_negative_numbers = true)]
+    #[arg(long, value_name = "PRICE", value_parser = numbers::price, allow_negative_numbers = true)]
     pub limit_price: Option<Cents>,
     /// Price per unit, overriding the stock's price. Requires a token with the manage scope.
-    #[arg(long, allow_negative_numbers = true)]
+    #[arg(long, value_parser = numbers::price, allow_negative_numbers = true)]
     pub price: Option<Cents>,
     /// Free-form reference for the order, 1 to 64 printable characters.
     #[arg(long, value_name = "TEXT")]
@@ -83,7 +84,7 @@ pub struct ReturnArgs {
     #[arg(allow_negative_numbers = true)]
     number: ClusterNumber,
     /// Quantity to return [default: all that has not been returned yet].
-    #[arg(value_parser = parse_quantity, allow_negative_numbers = true)]
+    #[arg(value_parser = numbers::trade_quantity, allow_negative_numbers = true)]
     quantity: Option<Quantity>,
     /// Do not restock the units, for example because they are broken.
     #[arg(long)]
@@ -91,12 +92,6 @@ pub struct ReturnArgs {
     /// Idempotency key. Returns with the same key are applied once [default: a new key].
     #[arg(long)]
     key: Option<IdempotencyKey>,
-}
-
-/// Parses the quantity of a trade. The error states the valid range.
-pub(super) fn parse_quantity(text: &str) -> Result<Quantity, String> {
-    // Non-numeric input becomes 0. That is an invalid quantity too, so both get the same error.
-    Quantity::new(text.parse().unwrap_or(0)).map_err(|error| error.to_string())
 }
 
 /// The result of one or more trades.

@@ -36,6 +36,7 @@ use crate::{
         metrics::AUTH_REFUSALS,
         warnings::{self, Topic},
     },
+    text_file,
 };
 
 const MISSING_TOKEN: &str = "missing token (expected one header 'Authorization: Bearer TOKEN')";
@@ -162,7 +163,7 @@ impl Auth {
     pub fn load(config: Option<&AuthConfig>) -> Result<Self> {
         let Some(AuthConfig { tokens: file, anonymous_reads }) = config else { return Ok(Self::default()) };
         let content = read(file)?;
-        let tokens = parse(file, &content);
+        let tokens = parse(file, &content, None)?;
         warnings::set(Topic::Token, file, tokens.expiry_warning());
         let tokens = Reloaded::new(content, tokens);
         let file = Arc::new(TokensFile { file: file.clone(), anonymous_reads: *anonymous_reads, tokens });
@@ -170,8 +171,8 @@ impl Auth {
         Ok(Self(Some(file)))
     }
 
-    /// Reloads the tokens file now if it has changed, and skips its invalid entries. If the file cannot be read, the
-    /// previous tokens stay valid.
+    /// Reloads the tokens file now if it has changed, and skips its invalid entries. If the file cannot be read as a
+    /// whole, the previous tokens stay valid.
     pub fn reload(&self) {
         if let Some(file) = &self.0 {
             file.reload();
@@ -241,18 +242,26 @@ fn bearer(header: &[u8]) -> Option<&[u8]> {
     if scheme.eq_ignore_ascii_case(b"bearer ") { Some(token.trim_ascii()) } else { None }
 }
 
-/// Reads the tokens file. Invalid UTF-8 is replaced instead of rejected, so that the other entries can still be used.
+/// Reads the tokens file.
 fn read(file: &str) -> Result<String> {
-    let bytes = std::fs::read(file).with_context(|| format!("cannot read the tokens file {file}"))?;
-    Ok(String::from_utf8_lossy(&bytes).into_owned())
+    text_file::read(file, text_file::SETTINGS).context("cannot load the tokens")
 }
 
 /// Parses the content of the tokens file. Invalid entries are skipped with a warning.
-fn parse(file: &str, content: &str) -> Arc<Tokens> {
-    let (tokens, mistakes) = Tokens::parse_entries(content);
+///
+/// Fails if no entry is valid, so that the `previous` tokens stay: a file that an editor has ruined would lock out every
+/// client. A file from which a token was deleted always counts, because a typo must not keep a leaked token valid.
+fn parse(file: &str, content: &str, previous: Option<&Tokens>) -> Result<Arc<Tokens>> {
+    let (tokens, mut mistakes) = Tokens::parse_entries(content);
+    if tokens.is_empty()
+        && !mistakes.is_empty()
+        && previous.is_some_and(|previous| !previous.is_any_deleted_in(content))
+    {
+        return Err(mistakes.swap_remove(0).context("no entry is valid"));
+    }
     reload::warn_of_skipped(file, &mistakes);
     agreement::note(Shared::Tokens, &tokens.canonical());
-    Arc::new(tokens)
+    Ok(Arc::new(tokens))
 }
 
 /// Checks the tokens file for `bazaar config check`, and fails on any error. Servers skip invalid entries instead.
@@ -264,7 +273,7 @@ impl TokensFile {
     /// Rereads the tokens file, applies any changes and updates the token expiry warning.
     fn reload(&self) {
         let file = self.file.as_str();
-        self.tokens.reload("tokens", file, || read(file), |content| Ok(parse(file, content)));
+        self.tokens.reload("tokens", file, || read(file), |content| parse(file, content, Some(&self.tokens.current())));
         warnings::set(Topic::Token, file, self.tokens.current().expiry_warning());
     }
 }

@@ -8,11 +8,11 @@ use std::{
 };
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use bazaar_protocol::config::parse_toml;
+use bazaar_protocol::{config::parse_toml, input};
 use bazaar_shop::{AccountId, KeyScope};
 use serde::{Deserialize, Serialize};
 use time::{Date, Duration, OffsetDateTime};
-use toml::value::Datetime;
+use toml::{Spanned, value::Datetime};
 use utoipa::ToSchema;
 
 /// The maximum number of tokens in the file. There is a limit because each process rereads the whole file every few
@@ -99,7 +99,7 @@ pub struct Tokens(HashMap<blake3::Hash, Arc<Token>>);
 #[serde(deny_unknown_fields)]
 struct File {
     #[serde(default, rename = "token")]
-    tokens: Vec<TokenEntry>,
+    tokens: Vec<Spanned<TokenEntry>>,
 }
 
 #[derive(Deserialize)]
@@ -117,10 +117,14 @@ impl Tokens {
     pub fn parse(text: &str) -> Result<Self> {
         let File { tokens } = parse_toml(text)?;
         ensure!(tokens.len() <= TOKENS_MAX, "too many tokens: {}, the limit is {TOKENS_MAX}", tokens.len());
-        let tokens: Vec<Token> = tokens.into_iter().map(token).collect::<Result<_>>()?;
         let mut accounts = Accounts::new();
-        tokens.iter().try_for_each(|token| check_account(&mut accounts, token))?;
-        Ok(Self(tokens.into_iter().map(|it| (it.hash, Arc::new(it))).collect()))
+        let checked = |entry: Spanned<TokenEntry>| {
+            let before = &text[..entry.span().start];
+            let token = token(entry.into_inner()).and_then(|it| check_account(&mut accounts, &it).map(|()| it));
+            let token = token.with_context(|| format!("line {}", before.matches('\n').count() + 1))?;
+            Ok((token.hash, Arc::new(token)))
+        };
+        tokens.into_iter().map(checked).collect::<Result<_>>().map(Self)
     }
 
     /// A canonical encoding of the entries, independent of their order and of comments.
@@ -160,7 +164,11 @@ impl Tokens {
         let mut tokens = HashMap::new();
         let mut mistakes = Vec::new();
         let mut accounts = Accounts::new();
-        for (line, entry) in entries {
+        for (line, mut entry) in entries {
+            // Only the first mistake is shown. Empty lines give it the line number that it has in the file.
+            if mistakes.is_empty() && Self::parse(&entry).is_err() {
+                entry.insert_str(0, &"\n".repeat(line - 1));
+            }
             let fits =
                 |valid: Self| valid.0.values().try_for_each(|it| check_account(&mut accounts, it)).map(|()| valid);
             match Self::parse(&entry).and_then(fits) {
@@ -170,6 +178,18 @@ impl Tokens {
             }
         }
         (Self(tokens), mistakes)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Whether `text` is a tokens file in which one of these tokens is missing or commented out. The text need not be
+    /// valid.
+    pub(super) fn is_any_deleted_in(&self, text: &str) -> bool {
+        let code: String = input::lines(text).filter_map(|line| line.split('#').next()).collect();
+        let code = code.to_ascii_lowercase();
+        text.contains("[token") && self.0.keys().any(|hash| !code.contains(hash.to_hex().as_str()))
     }
 
     /// Returns a warning if no token is valid, or if the last valid token of a client expires soon. Tokens that are
@@ -271,6 +291,7 @@ mod tests {
             let found = ["old", "new", "x"].map(|secret| tokens.find(secret.as_bytes()).is_some());
             assert_eq!((found, mistakes.len()), ([true, true, false], 1), "{text}");
             assert_eq!(mistakes[0].to_string(), "in the entry starting at line 6");
+            assert!(!format!("{:#}", mistakes[0]).contains(": line 1:"), "lines count from the start of the file");
             for error in [&mistakes[0], &Tokens::parse(&text).unwrap_err()] {
                 assert!(format!("{error:#}").contains(reason), "{error:#}");
             }

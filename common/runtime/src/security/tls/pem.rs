@@ -5,8 +5,10 @@ use std::path::Path;
 use anyhow::{Context, Result, ensure};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
 
+use crate::text_file;
+
 pub(super) fn read(file: &str) -> Result<Vec<u8>> {
-    std::fs::read(file).with_context(|| format!("cannot read {file}"))
+    text_file::read(file, text_file::SETTINGS).map(String::into_bytes)
 }
 
 /// Parses all certificates in the PEM `content` of `file`. Fails if there is none, so the result is never empty.

@@ -14,7 +14,7 @@ use rcgen::{
 use x509_parser::parse_x509_certificate;
 
 use super::Subject;
-use bazaar_runtime::security::tls::hosts::names_of;
+use bazaar_runtime::{security::tls::hosts::names_of, text_file};
 
 /// The common name of every CA that the CLI creates. Only their keys distinguish two CAs. Renewal rebuilds the issuer
 /// from this name, so changing it would break existing CAs.
@@ -55,7 +55,7 @@ impl Issuer {
     pub(crate) fn trusted_by(key: &str, trusted: &Path) -> Result<Self> {
         let shown = trusted.display();
         let issuer = Self::of_key(key)?;
-        let text = std::fs::read(trusted).with_context(|| format!("cannot read {shown}"))?;
+        let text = text_file::read(trusted, text_file::SETTINGS)?;
         let certificates = pem::parse_many(text).with_context(|| format!("invalid certificate in {shown}"))?;
         ensure!(
             certificates.iter().any(|certificate| issuer.owns(certificate.contents())),
@@ -127,7 +127,7 @@ fn params(name: &str, names: Vec<String>, days: u32) -> Result<CertificateParams
 /// The host names and IP addresses in the first certificate of a file, so that a renewal can keep them.
 pub(crate) fn names_of_file(file: &Path) -> Result<BTreeSet<String>> {
     let shown = file.display();
-    let text = std::fs::read(file).with_context(|| format!("cannot read {shown}"))?;
+    let text = text_file::read(file, text_file::SETTINGS)?;
     let certificate = pem::parse(text).with_context(|| format!("no certificate in {shown}"))?;
     names_of(certificate.contents()).with_context(|| format!("invalid certificate {shown}"))
 }

@@ -43,7 +43,7 @@ use std::{
 
 use anyhow::{Result, anyhow, bail};
 use bazaar_protocol::{Address, config::ClusterConfig};
-use bazaar_runtime::security::tls::Identity;
+use bazaar_runtime::{security::tls::Identity, text_file};
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
@@ -237,11 +237,12 @@ fn init(config: &ClusterConfig, args: &IssueArgs) -> Result<Issued> {
 fn renew(config: &ClusterConfig, args: &IssueArgs) -> Result<Issued> {
     let dir = &args.directory.dir;
     let key = dir.join(CA_KEY);
-    let pem = std::fs::read_to_string(&key).map_err(|error| {
+    let pem = text_file::read(&key, text_file::SETTINGS).map_err(|error| {
         anyhow!(
-            "cannot read the CA's key {}: {error}; put it back for this command, renew bundles with {}, or \
+            "cannot read the CA's key {}: {}; put it back for this command, renew bundles with {}, or \
              create a CA with: {}",
             key.display(),
+            error.root_cause(),
             hint::quoted("setup"),
             hint::certs("init", dir)
         )

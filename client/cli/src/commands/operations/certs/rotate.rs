@@ -4,6 +4,7 @@
 use std::{fs, path::Path};
 
 use anyhow::{Context, Result, bail, ensure};
+use bazaar_runtime::text_file;
 use clap::ValueEnum;
 
 use super::{
@@ -27,7 +28,7 @@ impl Step {
     ///
     /// After [`Self::Sign`], the caller must issue the new certificates and then call [`Self::finish`].
     pub(crate) fn apply(self, key: &Path, trusted: &Path) -> Result<()> {
-        let read = |file: &Path| fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()));
+        let read = |file: &Path| text_file::read(file, text_file::SETTINGS);
         // The file `next_key` holds the new CA's key, from the step `trust` until the step `sign` is complete.
         let next_key = key.with_extension("next.key");
         let certificates = pem::parse_many(read(trusted)?)?;

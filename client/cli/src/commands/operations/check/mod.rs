@@ -30,7 +30,7 @@ use bazaar_protocol::{
     config::{ClusterConfig, ReadConsistency},
     limits::PAGE_ORDERS_MAX,
 };
-use bazaar_runtime::Caller;
+use bazaar_runtime::{Caller, text_file};
 use clap::Args;
 use futures::future::{join, join_all};
 use replicas::OrderCounts;
@@ -223,7 +223,7 @@ fn read_records(path: &Path) -> Result<SavedRecords> {
         let workload = hint::command("workload").arguments(format!("--records {}", hint::path_word(path)));
         bail!("cannot read records {shown}: the file does not exist; create it with: {workload}");
     }
-    let text = std::fs::read_to_string(path).with_context(|| format!("cannot read records {shown}"))?;
+    let text = text_file::read(path, text_file::RECORDS)?;
     parse_records(&text).with_context(|| format!("invalid records {shown}"))
 }
 

@@ -11,7 +11,7 @@ use bazaar_protocol::{
     ReplicaId,
     config::{ClusterConfig, stocks_file::parse_stocks},
 };
-use bazaar_runtime::process::defaults;
+use bazaar_runtime::{process::defaults, text_file};
 use bazaar_shop::StockName;
 use clap::Args;
 use futures::future::{join_all, try_join_all};
@@ -324,7 +324,7 @@ async fn report(cluster: &LocalCluster, started: Vec<Name>) -> Result<StartRepor
 async fn unlisted_stocks(context: &Context, config: &ClusterConfig, leader: ReplicaId) -> Vec<String> {
     let directory = context.config_path().parent().map(Path::to_owned).unwrap_or_default();
     let file = std::env::var_os("BAZAAR_CATALOG_STOCKS").map(PathBuf::from);
-    let text = std::fs::read_to_string(file.unwrap_or_else(|| directory.join(&config.catalog.stocks)));
+    let text = text_file::read(file.unwrap_or_else(|| directory.join(&config.catalog.stocks)), text_file::STOCKS);
     let stocks = text.ok().and_then(|text| parse_stocks(&text).ok()).unwrap_or_default();
     let Ok(replica) = config.replica(leader) else { return Vec::new() };
     let Ok(inventory) = Replica::new(replica, context.frontend.caller()).inventory().await else { return Vec::new() };

@@ -17,6 +17,7 @@ use bazaar_runtime::{
         auth::tokens::{Tokens, hash},
         tls::Identity,
     },
+    text_file,
 };
 use rcgen::KeyPair;
 use serde::Serialize;
@@ -83,7 +84,7 @@ impl Materials {
         source.check_hosts().with_context(|| shown(CONFIG))?;
         source.check_operator().with_context(|| shown(OPERATOR_FILE))?;
         Tokens::parse(&read_config_file(&path(TOKENS))?).with_context(|| shown(TOKENS))?;
-        parse_stocks(&read_config_file(&path(STOCKS))?).with_context(|| shown(STOCKS))?;
+        parse_stocks(&text_file::read(path(STOCKS), text_file::STOCKS)?).with_context(|| shown(STOCKS))?;
         Ok(source)
     }
 
@@ -215,7 +216,8 @@ impl Materials {
 
     /// Prepares a copy of the file `name` of the operator's bundle, to be written into the directory `bundle`.
     fn copy(&self, name: &str, bundle: &Path) -> Result<NewFile> {
-        read_config_file(&self.dir.join(OPERATOR).join(name)).map(|text| NewFile::public(bundle.join(name), text))
+        let limit = if name == STOCKS { text_file::STOCKS } else { text_file::SETTINGS };
+        text_file::read(self.dir.join(OPERATOR).join(name), limit).map(|text| NewFile::public(bundle.join(name), text))
     }
 
     /// Prepares a new certificate for `identity`, valid for these `hosts`. It also prepares a new private key, if the

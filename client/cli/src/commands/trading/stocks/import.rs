@@ -5,8 +5,6 @@
 
 use std::{
     collections::{BTreeMap, HashMap},
-    fs,
-    io::{self, Read},
     path::{Path, PathBuf},
 };
 
@@ -16,11 +14,11 @@ use bazaar_protocol::{
     api::StockView,
     config::{
         ReadConsistency,
-        stocks_file::{FIELDS, Import, Purpose, Row, import_stocks},
+        stocks_file::{FIELDS, Purpose, Row, import_stocks},
     },
     text::shell_word,
 };
-use bazaar_runtime::Caller;
+use bazaar_runtime::{Caller, text_file};
 use bazaar_shop::{
     Cents, Listing, ListingChange, Reference, Stock, StockName, Timestamp,
     inventory::decide_listing,
@@ -32,7 +30,7 @@ use serde::Serialize;
 use stock_bazaar::{new_key, retry::retrying};
 
 use super::{
-    ChangeTarget,
+    ChangeTarget, capacity,
     count::{self, Movement},
     shortfall_text,
 };
@@ -60,8 +58,8 @@ Examples:
   bazaar stocks import - --output json
 
 A CSV file needs a header with the columns name, price and quantity; max_quantity, sellers and max_per_account are \
-optional. Other columns are reported and ignored; '--column max_quantity=' ignores an optional one. Prices must look \
-like 1234.50 and are never rounded. The whole file is validated before anything changes. If adding is interrupted, \
+optional. Other columns are reported and ignored; '--column max_quantity=' ignores an optional one. Numbers such as \
+4,20 and 1,234.50 are read, but not an ambiguous 1.500, and nothing is rounded. The whole file is validated before anything changes. If adding is interrupted, \
 rerun the command to resume.
 
 With --update, existing stocks need only a name. Missing columns and empty cells change nothing; 'none' removes a \
@@ -97,6 +95,8 @@ pub(super) struct ImportArgs {
 const CHANGES_AT_ONCE: usize = 64;
 /// A report line lists at most this many stocks.
 const NAMES_SHOWN_MAX: usize = 10;
+/// A report or an error explains at most this many rejected stocks.
+const REJECTED_SHOWN_MAX: usize = 10;
 
 /// What an import did to each stock in the file, or would do with `--dry-run`.
 #[derive(Debug, Default, Serialize)]
@@ -153,7 +153,11 @@ impl Report for ImportReport {
             lines.push(format!("{name} costs {price}, but {price_in_file} in the file; to change it, run: {command}"));
         }
         lines.extend(self.shortfalls.iter().map(|(name, units)| shortfall_text(*name, *units)));
-        lines.extend(self.rejected.iter().map(|(name, reason)| format!("cannot import {name}: {reason}")));
+        let rejected = self.rejected.iter().map(|(name, reason)| format!("cannot import {name}: {reason}"));
+        lines.extend(rejected.take(REJECTED_SHOWN_MAX));
+        if self.rejected.len() > REJECTED_SHOWN_MAX {
+            lines.push(format!("and {} more, which --output json lists", self.rejected.len() - REJECTED_SHOWN_MAX));
+        }
         lines.join("\n")
     }
 }
@@ -175,18 +179,16 @@ fn parse_column(text: &str) -> Result<(String, String), String> {
 /// Runs `bazaar stocks import`: reads the file, plans a change for each row, and sends the changes unless this is a dry
 /// run.
 pub(super) async fn run(context: &Context, args: &ImportArgs) -> Result<()> {
-    let file = &args.file;
     let shown = args.file.display();
-    let bytes = if file == Path::new("-") { io::stdin().lock().bytes().collect() } else { fs::read(file) };
-    let bytes = bytes.with_context(|| format!("cannot read {shown}"))?;
+    let text = text_file::read_or_stdin(&args.file, text_file::STOCKS)?;
     let purpose = if args.update { Purpose::Update } else { Purpose::Add };
     let invalid =
         |faults| CliError::new(Exit::Usage, format!("cannot import {shown}, so nothing was changed: {faults}"));
-    let Import { mut stocks, notes } =
-        import_stocks(&bytes, &args.column, purpose).map_err(|error| invalid(error.to_string()))?;
+    let mut import = import_stocks(&text, &args.column, purpose).map_err(|error| invalid(error.to_string()))?;
+    drop(text);
     // Print the notes before the first change, so that the user also sees them if the import ends early.
-    notes.iter().for_each(|note| print_note(note));
-    stocks.sort_unstable_by_key(|row| row.name);
+    import.notes.iter().for_each(|note| print_note(note));
+    import.stocks.sort_unstable_by_key(|row| row.name);
 
     let caller = context.frontend.caller();
     let target = ChangeTarget::find(context).await?;
@@ -194,15 +196,16 @@ pub(super) async fn run(context: &Context, args: &ImportArgs) -> Result<()> {
         context.printer.wait_for("the stocks", stocks_at(caller, &target.url, ReadConsistency::Strong)).await;
     let (existing, cluster) =
         existing.map_err(|failure| CliError::caused_by(&failure, (target.explain)(&target.url, &failure)))?;
+    let doubts = import.doubts(&existing.iter().map(|stock| stock.name).collect::<Vec<_>>());
     let existing: HashMap<_, _> = existing.into_iter().map(|stock| (stock.name, stock)).collect();
-    let mut report = ImportReport { dry_run: args.dry_run, notes, ..ImportReport::default() };
+    let mut report = ImportReport { dry_run: args.dry_run, notes: import.notes, ..ImportReport::default() };
     let mut changes = Vec::new();
     let movements = match args.counted_at {
         Some(moment) => Some(count::movements(context, moment, &existing, cluster.as_ref()).await?),
         None => None,
     };
     let mut undated = Vec::new();
-    for row in &stocks {
+    for row in import.stocks.iter().filter(|row| !doubts.contains_key(&row.name)) {
         match report.plan(row, existing.get(&row.name), movements.as_ref(), purpose) {
             Ok(change) => changes.extend(change.map(|change| Listing { reference: args.reference.clone(), ..change })),
             Err(reason) if reason.is::<UndatedCount>() => undated.push(row.name),
@@ -212,9 +215,17 @@ pub(super) async fn run(context: &Context, args: &ImportArgs) -> Result<()> {
     if !undated.is_empty() {
         bail!(invalid(args.undated_counts(&undated)));
     }
+    capacity::check(context, &target, existing.len(), &report.added).await.map_err(invalid)?;
+    let way_out = if doubts.is_empty() {
+        String::new()
+    } else {
+        format!("; if a name is right, create its stock with {}", hint::quoted("stocks add"))
+    };
+    report.rejected.extend(doubts);
     if !args.dry_run {
-        if let Some((name, reason)) = report.rejected.first_key_value() {
-            bail!(invalid(format!("{name}: {reason}; --dry-run lists all such stocks")));
+        if !report.rejected.is_empty() {
+            let reasons = report.rejected.iter().map(|(name, reason)| format!("{name}: {reason}"));
+            bail!(invalid(abridged(reasons, REJECTED_SHOWN_MAX, "; ") + &way_out));
         }
         let work = report.apply(caller, &target, cluster.as_ref(), changes, purpose);
         context.printer.wait_for("all stocks to be imported", work).await?;
@@ -223,7 +234,7 @@ pub(super) async fn run(context: &Context, args: &ImportArgs) -> Result<()> {
     let rejected = counted(report.rejected.len() as u64, "stock");
     match (report.rejected.is_empty(), args.dry_run) {
         (true, _) => Ok(()),
-        (false, true) => bail!(invalid(format!("correct {rejected} first"))),
+        (false, true) => bail!(invalid(format!("correct {rejected} first{way_out}"))),
         (false, false) => {
             let next = format!("compare with {}, then use {}", hint::quoted("stocks"), hint::quoted("stocks set"));
             bail!(CliError::new(
@@ -368,8 +379,9 @@ impl ImportReport {
                 }
                 _ => {
                     let why = (target.explain)(&target.url, &failure);
-                    let message =
-                        format!("{name} failed after {done} of {count} stocks: {why}; run this again to continue");
+                    let is_full = failure.kind() == Some(ErrorKind::TooManyStocks);
+                    let next = if is_full { "removed stocks count too" } else { "run this again to continue" };
+                    let message = format!("{name} failed after {done} of {count} stocks: {why}; {next}");
                     bail!(CliError::caused_by(&failure, message));
                 }
             }
