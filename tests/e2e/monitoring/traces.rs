@@ -21,7 +21,7 @@ use bazaar_runtime::{Tls, security::tls::Identity};
 use flate2::read::GzDecoder;
 use futures::{StreamExt, future, stream};
 use opentelemetry_proto::tonic::{
-    collector::trace::v1::ExportTraceServiceRequest,
+    collector::trace::v1::{ExportTracePartialSuccess, ExportTraceServiceRequest, ExportTraceServiceResponse},
     common::v1::{KeyValue, any_value::Value},
     trace::v1::Span,
 };
@@ -49,9 +49,12 @@ async fn collector() -> Result<(String, Spans)> {
             anyhow::Ok("x")
         }))
     };
+    let partial = ExportTracePartialSuccess { rejected_spans: 5, error_message: "over the quota".into() };
+    let over_quota = ExportTraceServiceResponse { partial_success: Some(partial) }.encode_to_vec();
     let routes = Router::new()
         .route("/moved", post(async || Redirect::temporary("/v1/traces")))
         .route("/endless", post(move |spans, body| async move { (take(spans, body).await, endless()) }))
+        .route("/over-quota", post(move || async move { ([("content-type", "application/x-protobuf")], over_quota) }))
         .route("/hung", post(future::pending::<()>))
         .route("/v1/traces", post(take))
         .route("/hosted", post(take_compressed))
@@ -246,6 +249,8 @@ async fn a_hosted_collector_gets_traces_with_the_standard_variables_and_an_untru
         format!("CLIENT_KEY={}", cluster.certificate("monitor.key")),
         "COMPRESSION=gzip".into(),
         "HEADERS=api-key=secret".into(),
+        // An empty variable counts as unset.
+        "TRACES_HEADERS=".into(),
     ];
     let exporter = exporter.map(|setting| format!("OTEL_EXPORTER_OTLP_{setting}"));
     let variables: Vec<&str> = exporter.iter().map(String::as_str).chain(["OTEL_BSP_SCHEDULE_DELAY=50"]).collect();
@@ -317,6 +322,15 @@ async fn a_redirect_is_a_failure_and_is_not_followed() -> Result<()> {
     trade(&cluster, "traced", None).await?;
     cluster.wait_logged(Name::Frontend(1), "cannot send traces to the collector error=status 307").await?;
     ensure!(spans.lock().is_empty(), "the redirect was followed");
+    Ok(())
+}
+
+#[tokio::test]
+async fn spans_that_a_collector_rejects_in_a_successful_response_are_a_failure() -> Result<()> {
+    let (cluster, _) = sending_to("/over-quota").await?;
+    trade(&cluster, "traced", None).await?;
+    cluster.wait_logged(Name::Frontend(1), "it has rejected 5 spans: \"over the quota\"").await?;
+    cluster.wait_metric_above(Name::Frontend(1), "bazaar_trace_export_failures_total", 0.0).await?;
     Ok(())
 }
 

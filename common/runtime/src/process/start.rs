@@ -267,6 +267,10 @@ where
     F: FnOnce(CancellationToken) -> Fut,
     Fut: Future<Output = Result<()>>,
 {
+    // A process cannot safely change its own environment, but a restart leaves these variables out.
+    if !traces::empty_variables().is_empty() {
+        exit_now(&anyhow!("cannot restart without the empty OTEL_ variables: {}", restart_now("")), 1);
+    }
     let _flush_at_end = FlushAtEnd;
     let mut builder = if threads.get() == 1 { Builder::new_current_thread() } else { Builder::new_multi_thread() };
     let runtime = builder.worker_threads(threads.get()).enable_all().build().context("cannot start the runtime");
@@ -344,7 +348,11 @@ pub fn restart_now(note: &str) -> std::io::Error {
     let name = PathBuf::from(arguments.next().unwrap_or_default());
     // A name without a directory is looked up in `PATH`.
     let program = if name.components().count() > 1 { anchor::from_start(name) } else { name };
-    Command::new(program).args(arguments).env(RESTART_NOTE, note).envs(anchor::restart_variable()).exec()
+    let mut command = Command::new(program);
+    for name in traces::empty_variables() {
+        command.env_remove(name);
+    }
+    command.args(arguments).env(RESTART_NOTE, note).envs(anchor::restart_variable()).exec()
 }
 
 /// What this process passed to [`restart_now`] before its restart, unless that was empty.

@@ -11,6 +11,7 @@
 use std::{
     cell::Cell,
     collections::HashMap,
+    io::Read,
     sync::{
         Arc, OnceLock,
         atomic::{AtomicBool, Ordering},
@@ -27,18 +28,20 @@ use opentelemetry::{
 };
 use opentelemetry_http::{Bytes, HttpClient, HttpError, Request, Response};
 use opentelemetry_otlp::{SpanExporter, WithExportConfig, WithHttpConfig};
+use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceResponse;
 use opentelemetry_sdk::{
     Resource,
     propagation::TraceContextPropagator,
     resource::EnvResourceDetector,
     trace::{Config, IdGenerator, RandomIdGenerator, SamplingDecision, SdkTracerProvider, ShouldSample},
 };
-use reqwest::{Certificate, Identity, Url, redirect::Policy};
+use prost::Message;
+use reqwest::{Certificate, Identity, Url, header::CONTENT_TYPE, redirect::Policy};
 use tracing::{Level, Span, subscriber::NoSubscriber};
 use tracing_opentelemetry::OpenTelemetrySpanExt;
 use tracing_subscriber::{Layer, Registry, filter::filter_fn};
 
-use crate::{security::tls, telemetry::metrics::TRACE_EXPORT_FAILURES};
+use crate::{http::extract::is_media_type, security::tls, telemetry::metrics::TRACE_EXPORT_FAILURES};
 
 /// The headers that propagate a trace (W3C Trace Context).
 const HEADERS: [&str; 2] = ["traceparent", "tracestate"];
@@ -48,6 +51,8 @@ const HEADER_BYTES_MAX: usize = 512;
 const LINKS_MAX: usize = 32;
 /// The specification's default.
 const EXPORT_TIMEOUT_MS: u64 = 10_000;
+/// How much of a collector's response is read. It only says why spans were rejected.
+const RESPONSE_BYTES_MAX: u64 = 64 * 1024;
 /// How long a process waits on exit for spans to flush.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -260,19 +265,32 @@ pub(crate) fn collector_url(base: Option<&str>, variable: impl Fn(&str) -> Optio
     variable("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT").or(under_base)
 }
 
+/// Reads a setting of the exporter from its variable for traces, or else from the general one.
+fn setting(name: &str) -> Option<String> {
+    ["TRACES_", ""].iter().find_map(|signal| variable(&format!("OTEL_EXPORTER_OTLP_{signal}{name}")))
+}
+
+fn export_timeout() -> Option<Duration> {
+    let timeout_ms = setting("TIMEOUT").and_then(|text| text.parse().ok()).unwrap_or(EXPORT_TIMEOUT_MS);
+    (timeout_ms > 0).then(|| Duration::from_millis(timeout_ms))
+}
+
+/// The standard variables that are set but empty. The specification treats them as unset, but the SDK does not.
+pub(crate) fn empty_variables() -> Vec<String> {
+    let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
+    names.filter(|name| name.starts_with("OTEL_") && variable(name).is_none()).collect()
+}
+
 /// The SDK's default client would ignore the variables for certificates, and fail on a host without CAs even for plain
 /// HTTP.
 fn http_client(url: &str) -> Result<reqwest::blocking::Client> {
-    let setting =
-        |name| ["TRACES_", ""].iter().find_map(|signal| variable(&format!("OTEL_EXPORTER_OTLP_{signal}{name}")));
     // This fails only if a provider is already installed.
     let _ = Arc::unwrap_or_clone(tls::provider()).install_default();
-    let timeout_ms = setting("TIMEOUT").and_then(|text| text.parse().ok()).unwrap_or(EXPORT_TIMEOUT_MS);
     let mut client = reqwest::blocking::Client::builder()
         .no_proxy()
         // A redirect would take the credentials in the headers to another host, perhaps without TLS.
         .redirect(Policy::none())
-        .timeout((timeout_ms > 0).then(|| Duration::from_millis(timeout_ms)));
+        .timeout(export_timeout());
     let read = |file: &str| crate::text_file::read(file, crate::text_file::SETTINGS);
     if let Some(file) = setting("CERTIFICATE") {
         let cas = Certificate::from_pem_bundle(read(&file)?.as_bytes()).ok().filter(|cas| !cas.is_empty());
@@ -311,10 +329,14 @@ struct ReportingClient {
 #[async_trait::async_trait]
 impl HttpClient for ReportingClient {
     async fn send_bytes(&self, request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
-        let result = self.client.execute(request.try_into()?);
-        let failure = match &result {
-            Ok(response) => (!response.status().is_success()).then(|| format!("status {}", response.status())),
-            Err(error) => anyhow::Chain::new(error).last().map(ToString::to_string),
+        let mut request = reqwest::blocking::Request::try_from(request)?;
+        // Unlike the client's timeout, this one covers the whole body, so a slow one cannot stop all exports.
+        *request.timeout_mut() = export_timeout();
+        let mut result = self.client.execute(request);
+        let failure = match &mut result {
+            Ok(response) if response.status().is_success() => rejection(response),
+            Ok(response) => Some(format!("status {}", response.status())),
+            Err(error) => anyhow::Chain::new(&*error).last().map(ToString::to_string),
         };
         let was_failing = self.is_failing.swap(failure.is_some(), Ordering::Relaxed);
         if let Some(error) = failure {
@@ -323,14 +345,23 @@ impl HttpClient for ReportingClient {
                 tracing::warn!(%error, "cannot send traces to the collector");
             }
         }
-        // The timeout covers only each read of the body, so an endless one would stop all exports. The SDK needs just the
-        // status and `Retry-After`.
+        // The SDK needs just the status and `Retry-After`.
         let response = result?;
         let mut head = Response::new(Bytes::new());
         *head.status_mut() = response.status();
         *head.headers_mut() = response.headers().clone();
         Ok(head)
     }
+}
+
+/// Says why a collector has rejected spans in a successful response, if it has.
+fn rejection(response: &mut reqwest::blocking::Response) -> Option<String> {
+    response.headers().get(CONTENT_TYPE).filter(|kind| is_media_type(kind.as_bytes(), "application/x-protobuf"))?;
+    let mut body = Vec::new();
+    response.take(RESPONSE_BYTES_MAX).read_to_end(&mut body).ok()?;
+    let partial = ExportTraceServiceResponse::decode(&body[..]).ok()?.partial_success?;
+    let why = bazaar_protocol::input::quoted(&partial.error_message);
+    (partial.rejected_spans > 0).then(|| format!("it has rejected {} spans: {why}", partial.rejected_spans))
 }
 
 #[cfg(test)]
