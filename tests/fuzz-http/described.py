@@ -32,7 +32,8 @@ IGNORED = [
 def has_float_maximum(case):
     """Whether the request has a maximum such as 3.0. Its error is the same as for any other invalid maximum."""
     body = case.body if isinstance(case.body, dict) else {}
-    return any(isinstance(body.get(field), float) for field in ("max_quantity", "max_per_account"))
+    changes = body.get("changes", [body])
+    return any(isinstance(change.get(field), float) for change in changes for field in ("max_quantity", "max_per_account"))
 
 
 @schemathesis.hook
@@ -40,7 +41,9 @@ def filter_failure(context, failure, case, response):
     """Returns whether a failure counts."""
     if type(failure).__name__ == "RejectedPositiveData" and b"invalid maximum" in response.content:
         return not has_float_maximum(case)
+    # A batch of stock changes has the rules of a single one.
+    label = case.operation.label.replace("/admin/stocks/batch", "/admin/stocks")
     return not any(
-        type(failure).__name__ == check and operation in (None, case.operation.label) and re.search(words, response.content)
+        type(failure).__name__ == check and operation in (None, label) and re.search(words, response.content)
         for check, operation, words in IGNORED
     )

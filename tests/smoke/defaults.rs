@@ -84,6 +84,38 @@ async fn no_count_puts_a_sold_unit_on_sale_again() -> Result<()> {
 }
 
 #[tokio::test]
+async fn no_import_lists_the_sold_units_of_a_removed_stock_again() -> Result<()> {
+    let cluster = &Cluster::start().await?;
+    let path = cluster.directory().join("stocks.csv");
+    let import = format!("stocks import {}", path.display());
+    fs::write(&path, "name,price,quantity\nGala,80,10\nUnsold,1,3\nKept,1,1\n")?;
+    succeeds(cluster, &import).await?;
+    succeeds(cluster, "buy Gala 10").await?;
+    let before_removal = moment().await?;
+    for line in ["stocks remove Gala", "stocks remove Unsold"] {
+        succeeds(cluster, line).await?;
+    }
+    let removed = cluster.client().get(cluster.url() + "/stocks?removed=true").send().await?.json::<Value>().await?;
+    assert_eq!(
+        json!([removed["data"][0]["name"], removed["data"][1]["name"], removed["data"][2]]),
+        json!(["Gala", "Unsold", null])
+    );
+
+    is_refused(cluster, &import, 2, "sold units of 1 stock (Gala) on sale again after their removal").await?;
+    let update = format!("{import} --update");
+    let suggested = is_refused(cluster, &update, 2, "sold units of 1 stock (Gala)").await?;
+    let report = succeeds(cluster, &suggested).await?;
+    ensure!(report.contains("removed, and not added again: 2 stocks (Gala, Unsold)"), "{report}");
+    is_refused(cluster, &format!("{update} --counted-at {before_removal}"), 2, "Gala: it was removed or changed")
+        .await?;
+    is_refused(cluster, "query Gala", 5, "stock not found").await?;
+    succeeds(cluster, &format!("{update} --counted-at {}", moment().await?)).await?;
+    assert_eq!(shown(cluster, "Gala", &["on_hand"]).await?, json!([10]));
+    assert_eq!(shown(cluster, "Unsold", &["on_hand"]).await?, json!([3]));
+    Ok(())
+}
+
+#[tokio::test]
 async fn nobody_sells_confirms_or_returns_more_than_was_meant() -> Result<()> {
     let cluster = &mut Cluster::start().await?;
     let path = cluster.directory().join("stocks.csv");

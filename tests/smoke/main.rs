@@ -19,3 +19,4 @@ mod scripts;
 mod security;
 mod simulation;
 mod starts;
+mod stock_batches;

@@ -1,12 +1,16 @@
-//! `POST /admin/stocks`, for operators.
+//! `POST /admin/stocks` and its batch, for operators.
 
-use axum::{extract::State, http::HeaderMap, response::Response};
+use axum::{
+    extract::{Request, State},
+    http::HeaderMap,
+    response::Response,
+};
 use bazaar_protocol::{
-    ApiError, ClusterId, CommitStatus, ErrorKind,
+    ApiError, ClusterId, ErrorKind,
     api::{
         Data,
-        admin::ListingReceipt,
-        listings::{LISTING_ERRORS, Leader, ListingRequest},
+        admin::{ListingReceipt, ListingResult},
+        listings::{LISTING_ERRORS, Leader, ListingBatchRequest, ListingRequest},
     },
 };
 use bazaar_runtime::{
@@ -56,6 +60,30 @@ pub(super) async fn change_listing(
     listings::change(&app, &sender, headers, body).await
 }
 
+/// Change many stocks
+///
+/// Takes up to 1,000 changes, each like the body of `POST /admin/stocks`. Each one succeeds or fails by itself.
+#[utoipa::path(
+    post, path = "/admin/stocks/batch", operation_id = "change_stocks", tag = "stocks",
+    params(ClusterHeader),
+    request_body(
+        content = ListingBatchRequest,
+        example = json!({"changes": [{"key": "delivery-7", "action": "restock", "name": "GameStart", "quantity": 80}]}),
+    ),
+    responses((
+        status = 200, description = "The result of each change.", body = Data<Vec<ListingResult>>,
+        example = json!({"data": [{"name": "GameStart", "stock_version": 2, "shortfall": 0}]}),
+    )),
+    extensions(("x-errors" = json!([SUBMIT_ERRORS, ErrorKind::CatalogUnavailable]))),
+)]
+pub(super) async fn change_listings(
+    State(app): State<AppState>,
+    sender: Sender,
+    request: Request,
+) -> Result<Response, ApiFailure> {
+    listings::change_all(&app, &sender, request).await
+}
+
 impl Leader for AppState {
     /// Returns the cluster id, or `catalog_unavailable` if the catalog does not know it yet.
     async fn cluster(&self) -> Result<ClusterId, ApiError> {
@@ -63,12 +91,7 @@ impl Leader for AppState {
         self.replicas.cluster().ok_or_else(no_stocks)
     }
 
-    /// Sends one stock change to the order leader and returns the leader's decision.
-    async fn submit(&self, listing: Listing) -> Result<Decision, ApiError> {
-        let decision = leader::submit(&self.replicas, &[listing], &self.shutdown).await?.decisions.pop();
-        decision.ok_or_else(|| {
-            ApiError::new(ErrorKind::Internal, "the leader's response contains no result")
-                .with_outcome(CommitStatus::Unknown)
-        })
+    async fn submit(&self, listings: &[Listing]) -> Result<Vec<Decision>, ApiError> {
+        Ok(leader::submit(&self.replicas, listings, &self.shutdown).await?.decisions)
     }
 }

@@ -51,8 +51,9 @@ pub(crate) fn routes(app: AppState, tls: &Tls, auth: &Auth) -> Routes {
     // The route on which frontends open their links.
     let leased = OpenApiRouter::default().route(CacheHello::PATH, get(connect));
     let leased = tls.only(|who| who == Identity::Frontend, leased);
-    // The route that changes stocks. If tokens are configured, it also needs one with the admin permission.
-    let changed = OpenApiRouter::default().routes(routes!(admin::change_listing));
+    // The routes that change stocks. If tokens are configured, they also need one with the admin permission.
+    let changed =
+        OpenApiRouter::default().routes(routes!(admin::change_listing)).routes(routes!(admin::change_listings));
     let changed = auth.guard(|_| Some(Permission::Admin), changed);
     let changed = tls.only(|who| who == Identity::Operator, changed);
     let routes = OpenApiRouter::default()

@@ -3,6 +3,7 @@
 use bazaar_protocol::{
     api::{
         OrderPage, StockList,
+        admin::ListingBatchBody,
         baskets::{AccountPage, BasketPage},
         events::EventPage,
         headers,
@@ -60,6 +61,22 @@ impl Bazaar {
         body: &StockChangeBody,
     ) -> Result<Reply<StockChange>, Error> {
         self.change("/admin/stocks", key, body).await
+    }
+
+    /// Sends up to 1,000 stock changes, each with its own key, and returns their results in the same order. Each one
+    /// fails independently. If the call's outcome is unknown, the error carries the first key; retry the whole batch.
+    pub async fn change_stocks(
+        &self,
+        changes: &[(IdempotencyKey, StockChangeBody)],
+    ) -> Result<Vec<StockBatchResult>, Error> {
+        let Some((first_key, _)) = changes.first() else { return Ok(Vec::new()) };
+        let keyed = |(key, body): &(IdempotencyKey, StockChangeBody)| {
+            let mut body = body.clone();
+            body.key = Some(key.clone());
+            body
+        };
+        let batch = ListingBatchBody { changes: changes.iter().map(keyed).collect() };
+        Ok(self.post("/admin/stocks/batch", first_key, &[], &batch).await?.data)
     }
 
     /// The path of a lookup.

@@ -12,7 +12,8 @@ pub use bazaar_protocol::{
         BatchResult, ErrorBody, KeyOutcome as KeyResult, KeyedTradeBody, LeaderView as Leader, OrderView as Order,
         RejectionView as Rejection, StockView as Stock, TradeBatchBody, TradeBody, TradeReceipt,
         admin::{
-            InventoryStock, ListingAction as StockAction, ListingBody as StockChangeBody, ListingReceipt as StockChange,
+            InventoryStock, ListingAction as StockAction, ListingBody as StockChangeBody,
+            ListingReceipt as StockChange, ListingResult as StockBatchResult,
         },
         baskets::{
             BasketBody, BasketChangeBody, BasketReturn, BasketReturnBody, BasketView as Basket, ConfirmBody, LineBody,

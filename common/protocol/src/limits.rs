@@ -24,3 +24,7 @@ pub const BASKET_BODY_BYTES_MAX: usize = 1024 * 1024;
 pub const INTERNAL_BODY_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// The minimum upload rate for a large request body to avoid a timeout: 128 kbit/s.
 pub const BODY_BYTES_PER_SECOND_MIN: usize = 16_000;
+/// The maximum number of changes in one `POST /admin/stocks/batch`.
+pub const BATCH_LISTINGS_MAX: usize = 1_000;
+/// The largest body of that request. It fits a batch in which every change has the longest values.
+pub const LISTINGS_BODY_BYTES_MAX: usize = 2 * 1024 * 1024;

@@ -183,6 +183,7 @@ pub(crate) fn public_routes(app: Arc<App>, dashboard: axum::Router) -> HttpServi
         .routes(routes!(forms::list_stocks))
         .routes(routes!(stocks::one))
         .routes(routes!(stocks::change))
+        .routes(routes!(stocks::change_all))
         .routes(routes!(forms::list_orders))
         .routes(routes!(forms::trade))
         .routes(routes!(trades::batch))

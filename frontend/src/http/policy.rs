@@ -78,7 +78,7 @@ fn permission(request: &Request, auth: &Auth) -> Option<Permission> {
             auth.lookup_permission(request.headers())
         }
         (&Method::GET | &Method::HEAD, _) => Some(Permission::Read),
-        (_, "/admin/stocks") => Some(Permission::Manage),
+        (_, "/admin/stocks" | "/admin/stocks/batch") => Some(Permission::Manage),
         // An administrator does not need the `trade` scope to change or end a hold or to return an order.
         (_, path)
             if ["/confirm", "/cancel", "/change", "/returns"].iter().any(|end| path.ends_with(end))

@@ -1,4 +1,4 @@
-//! `GET /stocks/{name}` and `GET /stocks`, and `POST /admin/stocks` for managers.
+//! `GET /stocks/{name}` and `GET /stocks`, and `POST /admin/stocks` with its batch for managers.
 
 use std::sync::{Arc, atomic::Ordering};
 
@@ -12,12 +12,13 @@ use bazaar_protocol::{
     ApiError, Attempt, ClusterId, ErrorKind,
     api::{
         Data, LookupQuery, StockView,
-        admin::ListingReceipt,
+        admin::{ListingReceipt, ListingResult},
         headers,
-        listings::{LISTING_ERRORS, Leader, ListingRequest},
+        listings::{LISTING_ERRORS, Leader, ListingBatchRequest, ListingRequest},
         schemas::stock_example,
         stock_list::StockPageQuery,
     },
+    limits::LISTINGS_BODY_BYTES_MAX,
 };
 use bazaar_runtime::{
     ApiFailure, Query,
@@ -25,7 +26,7 @@ use bazaar_runtime::{
     openapi::{ClusterHeader, KeyHeader, SUBMIT_ERRORS},
     security::auth::Sender,
 };
-use bazaar_shop::{Listing, StockName, order::Decision};
+use bazaar_shop::{Listing, Operation, StockName, order::Decision};
 use serde::Deserialize;
 
 use super::{App, Timer, json_bytes, mark_if_stale, path_stock, writes};
@@ -203,10 +204,41 @@ pub(super) async fn change(
     headers: HeaderMap,
     body: listings::Body,
 ) -> Result<Response, ApiFailure> {
-    sender
-        .require_manager("changing a stock through a frontend")
-        .map_err(|error| error.undecided(Attempt::MaybeRetry))?;
+    require_manager(&sender)?;
     listings::change(&*app, &sender, headers, body).await
+}
+
+/// Change many stocks
+///
+/// Takes up to 1,000 changes, each like the body of `POST /admin/stocks`. Each one succeeds or fails by itself.
+/// Needs a token with the scope `manage`.
+#[utoipa::path(
+    post, path = "/admin/stocks/batch", operation_id = "change_stocks", tag = "management",
+    params(ClusterHeader),
+    request_body(
+        content = ListingBatchRequest,
+        example = json!({"changes": [{"key": "delivery-7", "action": "restock", "name": "GameStart", "quantity": 80}]}),
+    ),
+    responses((
+        status = 200, description = "The result of each change.", body = Data<Vec<ListingResult>>,
+        example = json!({"data": [{"name": "GameStart", "stock_version": 2, "shortfall": 0}]}),
+    )),
+    extensions(("x-errors" = json!([SUBMIT_ERRORS]))),
+)]
+pub(super) async fn change_all(
+    State(app): State<Arc<App>>,
+    sender: Sender,
+    request: Request,
+) -> Result<Response, ApiFailure> {
+    require_manager(&sender)?;
+    let memory = app.batches.reserve(writes::announced_bytes(&request, LISTINGS_BODY_BYTES_MAX)).await;
+    let _memory = memory.map_err(|error| error.undecided(Attempt::MaybeRetry))?;
+    listings::change_all(&*app, &sender, request).await
+}
+
+/// Without tokens, the policy lets everybody in, but a public listener must not change stocks then.
+fn require_manager(sender: &Sender) -> Result<(), ApiError> {
+    sender.require_manager("changing a stock through a frontend").map_err(|error| error.undecided(Attempt::MaybeRetry))
 }
 
 impl Leader for App {
@@ -215,8 +247,7 @@ impl Leader for App {
         self.gateway.find_cluster().await
     }
 
-    /// Sends the change of a stock to the leader through the gateway, and returns the leader's decision.
-    async fn submit(&self, listing: Listing) -> Result<Decision, ApiError> {
-        writes::decide(self, listing.into()).await
+    async fn submit(&self, listings: &[Listing]) -> Result<Vec<Decision>, ApiError> {
+        writes::decide_all(self, listings.iter().cloned().map(Operation::from).collect()).await
     }
 }

@@ -58,7 +58,7 @@ pub(super) async fn decide(app: &App, operation: Operation) -> Result<Decision, 
     Ok(decide_all(app, vec![operation]).await?.pop().expect("there is one decision for each operation"))
 }
 
-/// Like [`decide`], for the trades of a batch.
+/// Like [`decide`], for the operations of a batch.
 pub(super) async fn decide_all(app: &App, operations: Vec<Operation>) -> Result<Vec<Decision>, ApiError> {
     // Validate the operations here. One invalid operation would make the leader reject the whole call, including the
     // operations of other clients in it.

@@ -87,6 +87,8 @@ impl Lookups {
         };
         let leader = async {
             let (list, log_index) = match page {
+                // The leader's query leaves out the removed stocks.
+                Some(page) if page.removed => return Err(no_response()),
                 Some(page) => one_page(gateway, page).await?,
                 None => all_stocks(gateway).await?,
             };

@@ -95,6 +95,7 @@ async fn a_key_counts_wherever_the_client_may_have_put_it() {
     for request in [
         bazaar.post_to("/orders").header("x-idempotency-key", "k").body(TRADE),
         bazaar.post_to("/admin/stocks").header("x-idempotency-key", "k").body(restock),
+        bazaar.post_to("/admin/stocks/batch").body(format!(r#"{{"changes":[{restock}]}}"#)),
         bazaar.post_to("/admin/stocks").body(restock.replace('}', r#","key":"k"}"#)),
     ] {
         let response = send(request.bearer_auth("revoked")).await;

@@ -172,7 +172,7 @@ fn writes() -> Vec<Case> {
     let seconds = r#","hold_seconds":60"#;
     let reprice = || r#"{"action":"reprice","name":"GameStart","price":0.01}"#.to_owned();
     // The fake leader responds to everything but trades with 422.
-    let cases: [(&str, String, &[Need], u16); 29] = [
+    let cases: [(&str, String, &[Need], u16); 30] = [
         ("/orders", line(""), &[Trade], 200),
         ("/orders", line(r#","limit_price":99"#), &[Trade], 200),
         ("/orders", line(price), &[Trade, Price], 200),
@@ -200,6 +200,7 @@ fn writes() -> Vec<Case> {
         ("/baskets/1/change", lines("", price, ""), &[TradeOrAdmin, Price], 422),
         ("/baskets/1/change", lines("", price, seconds), &[TradeOrAdmin, Price], 422),
         ("/admin/stocks", reprice(), &[Manage, Price], 422),
+        ("/admin/stocks/batch", format!(r#"{{"changes":[{}]}}"#, reprice()), &[Manage, Price], 200),
         ("/admin/stocks/", reprice(), &[Manage, Price], 422),
         ("/admin/stocks", r#"{"action":"remove","name":"GameStart"}"#.into(), &[Manage], 422),
     ];

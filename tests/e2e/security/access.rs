@@ -64,7 +64,7 @@ const FRONTEND_PUBLIC: &[Rule] = &[
     (&["GET /orders?account=1", "GET /orders/stream?account=1"], ANYONE, Some(AnyAccount)),
     (&["GET /events", "GET /events/stream"], ANYONE, Some(Read)),
     (&["GET /events?account=1", "GET /events/stream?account=1"], ANYONE, Some(AnyAccount)),
-    (&["POST /admin/stocks"], ANYONE, Some(Manage)),
+    (&["POST /admin/stocks", "POST /admin/stocks/batch"], ANYONE, Some(Manage)),
     (&["POST /baskets"], ANYONE, Some(Trade)),
     (&["POST /baskets/{id}/change", "POST /baskets/{id}/returns"], ANYONE, Some(TradeOrAdmin)),
     (
@@ -82,7 +82,7 @@ const CATALOG: &[Rule] = &[
     (&["GET /stocks", "GET /stocks/{name}", "GET /query?stock_name=S1"], CLUSTER, None),
     (&["GET /frontends"], CLUSTER, None),
     (&["GET /link"], &[Frontend], None),
-    (&["POST /admin/stocks"], &[Operator], Some(Admin)),
+    (&["POST /admin/stocks", "POST /admin/stocks/batch"], &[Operator], Some(Admin)),
 ];
 const REPLICA_SERVICE: &[Rule] = &[
     (PROBES, CLUSTER, None),

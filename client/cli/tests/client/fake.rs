@@ -9,6 +9,7 @@ use std::{
 
 use axum::{
     Json, Router,
+    body::to_bytes,
     extract::{Path, Query, State},
     http::{HeaderMap, Method, StatusCode},
     middleware,
@@ -34,7 +35,7 @@ pub(crate) const LOG_ENTRIES_MAX: usize = 1_000;
 #[derive(Debug, Default)]
 pub(crate) struct FakeState {
     pub(crate) stocks: BTreeMap<StockName, StockView>,
-    /// The stocks that only the inventory shows.
+    /// The stocks that only the inventory and `removed=true` show.
     pub(crate) removed: Vec<StockView>,
     pub(crate) orders: Vec<OrderView>,
     /// The ids of the open holds.
@@ -174,6 +175,7 @@ async fn serve(state: &Arc<Mutex<FakeState>>) -> SocketAddr {
         .route("/admin/digest", get(digest))
         .route("/admin/inventory", get(inventory))
         .route("/admin/stocks", post(change_stock))
+        .route("/admin/stocks/batch", post(change_stocks))
         .route("/admin/log", get(log))
         .layer(middleware::map_response_with_state(Arc::clone(state), withhold))
         .with_state(Arc::clone(state));
@@ -233,6 +235,11 @@ fn number(query: &Parameters, name: &str) -> Option<u64> {
 
 async fn stocks(State(state): Shared, query: Parameters) -> Json<Value> {
     let state = state.lock();
+    if query.contains_key("removed") {
+        let start = state.removed.partition_point(|stock| *stock.name.as_str() <= *query["after"]);
+        let (page, next) = state.page(&query, "name", state.removed[start..].iter().map(|stock| json!(stock)));
+        return Json(json!({"data": page, "next_after": next}));
+    }
     let stocks = state.stocks_of(&query).map(|stock| json!(stock));
     if !query.contains_key("limit") {
         return Json(json!({"data": stocks.collect::<Vec<_>>()}));
@@ -316,6 +323,21 @@ async fn trade(State(state): Shared, headers: HeaderMap, Json(body): Json<TradeB
         return (StatusCode::BAD_GATEWAY, "<h1>Bad Gateway</h1>").into_response();
     }
     Json(json!({"data": receipt})).into_response()
+}
+
+/// A fault that is not a rejection fails the whole batch.
+async fn change_stocks(state: Shared, Json(body): Json<Value>) -> Response {
+    let mut results = Vec::new();
+    for change in body["changes"].as_array().unwrap() {
+        let key = ("idempotency-key".parse().unwrap(), change["key"].as_str().unwrap().parse().unwrap());
+        let response = change_stock(state.clone(), HeaderMap::from_iter([key]), Json(change.clone())).await;
+        if response.status().is_server_error() {
+            return response;
+        }
+        let result: Value = serde_json::from_slice(&to_bytes(response.into_body(), usize::MAX).await.unwrap()).unwrap();
+        results.push(result.get("data").unwrap_or(&result).clone());
+    }
+    Json(json!({"data": results})).into_response()
 }
 
 /// Adds and removes stocks, with the same faults as trades.

@@ -84,16 +84,28 @@ async fn an_import_that_does_not_fit_beside_the_listed_and_removed_stocks_adds_n
     {
         let mut state = shop.fake.state();
         let model = state.stocks.values().next().unwrap().clone();
-        let removed = |number| StockView { name: format!("old-{number}").parse().unwrap(), ..model.clone() };
+        let removed = |number| StockView { name: format!("old-{number:06}").parse().unwrap(), ..model.clone() };
         state.removed = (state.stocks.len()..STOCKS_MAX - 1).map(removed).collect();
     }
-    let fitting = "name,price,quantity\nold-100,1,1\nCup,1,1\n";
+    let fitting = "name,price,quantity\nold-199000,1,1\nCup,1,1\n";
     for line in ["stocks import input --dry-run", "stocks import input"] {
         let output = shop.run_with(line, format!("{fitting}Pot,1,1\n")).await;
         ended(&output, 2, "it has 2 new stocks, but the cluster has room for 1 more");
     }
     assert!(shop.fake.state().keys.is_empty(), "a change was sent");
     ended(&shop.run_with("stocks import input", fitting).await, 0, "");
+}
+
+#[tokio::test]
+async fn many_prices_that_differ_get_one_command() {
+    let shop = Shop::open().await;
+    let file = |price| (0..12).fold("name,price,quantity\n".to_owned(), |file, n| format!("{file}Cup{n},{price},1\n"));
+    ended(&shop.run_with("stocks import input", file(1)).await, 0, "");
+    let report = text(&shop.run_with("stocks import input", file(2)).await.stdout);
+    assert_eq!(report.matches("stocks reprice").count(), 10, "{report}");
+    let last = report.lines().last().unwrap();
+    assert!(last.starts_with("and 2 more") && last.contains("input --update --column quantity="), "{report}");
+    ended(&shop.run_with("stocks import input", "name,quantity\nCup1,2").await, 2, "import with --update");
 }
 
 #[tokio::test]

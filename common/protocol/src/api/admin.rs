@@ -200,6 +200,25 @@ pub struct ListingReceipt {
     pub shortfall: u64,
 }
 
+/// The body of `POST /admin/stocks/batch`.
+#[doc(hidden)]
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ListingBatchBody {
+    pub changes: Vec<ListingBody>,
+}
+
+/// The result of one stock change in a batch. It has either `stock_version` or `error`, never both.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "internal", derive(utoipa::ToSchema), schema(as = StockBatchResult))]
+#[serde(untagged)]
+#[cfg_attr(not(feature = "internal"), non_exhaustive)]
+pub enum ListingResult {
+    Applied(ListingReceipt),
+    /// A rejected change, or one with an unknown outcome.
+    Failed(super::ErrorBody),
+}
+
 /// A replica's audit result for one invariant.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "internal", derive(utoipa::ToSchema))]

@@ -1,5 +1,5 @@
-//! `POST /admin/stocks`, which the catalog and the frontends both serve. This module parses the body, and turns the
-//! leader's decision into a result. The change goes through the order log like a trade.
+//! `POST /admin/stocks` and its batch, which the catalog and the frontends both serve. This module parses a change, and
+//! turns the leader's decision into a result. The change goes through the order log like a trade.
 
 use bazaar_shop::{
     Cents, IdempotencyKey, Listing, ListingChange, Reference, Rejection, Sellers, StockName,
@@ -18,7 +18,7 @@ use super::{
     admin::{ListingAction as Action, ListingBody, ListingReceipt},
     cluster_number::{NO_VERSION, is_own},
 };
-use crate::{ApiError, ClusterId, ErrorKind};
+use crate::{ApiError, Attempt, ClusterId, ErrorKind};
 
 /// The reasons why the leader rejects a change.
 pub const LISTING_ERRORS: [ErrorKind; 8] = [
@@ -37,8 +37,19 @@ pub trait Leader: Sync {
     /// Returns the id of the cluster that this process belongs to.
     fn cluster(&self) -> impl Future<Output = Result<ClusterId, ApiError>> + Send;
 
-    /// Sends a stock change to the leader and returns its decision.
-    fn submit(&self, listing: Listing) -> impl Future<Output = Result<Decision, ApiError>> + Send;
+    /// Sends stock changes to the leader and returns one decision for each.
+    fn submit(&self, listings: &[Listing]) -> impl Future<Output = Result<Vec<Decision>, ApiError>> + Send;
+}
+
+/// A batch of stock changes.
+// Schema only. The code reads and writes a `ListingBatchBody`.
+#[derive(Debug, Serialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(as = StockBatchBody)]
+pub struct ListingBatchRequest {
+    /// Give each change its own `key`, or a retry applies it again.
+    #[schema(min_items = 1, max_items = 1000)]
+    changes: Vec<ListingRequest>,
 }
 
 /// A stock change.
@@ -244,41 +255,66 @@ pub struct Decided {
     pub is_replay: bool,
 }
 
-/// Submits a stock change to the leader and returns its result.
+/// Submits stock changes to the leader and returns one result for each.
 ///
 /// A change can require a stock version, and `named` is the cluster that issued that version.
 /// After a restore, the same version can mean another state (ADR 0016). So a version from another cluster is replaced
 /// by [`NO_VERSION`], which makes the leader reject the change.
-pub async fn execute(leader: &impl Leader, listing: Listing, named: Option<&ClusterId>) -> Result<Decided, ApiError> {
-    let submit = async |listing: Listing| Ok(listing_response(&listing, leader.submit(listing.clone()).await?));
-    // Only an update that specifies a version (in `version` or in `since`) needs the cluster check.
+pub async fn execute(
+    leader: &impl Leader,
+    listings: &[Listing],
+    named: Option<&ClusterId>,
+) -> Result<Vec<Decided>, ApiError> {
+    if listings.iter().all(|listing| with_void_version(listing).is_none()) {
+        return decide(leader, listings).await;
+    }
+    let current = leader.cluster().await?;
+    if is_own(named, Some(&current)) {
+        return decide(leader, listings).await;
+    }
+    let voided: Vec<_> = listings.iter().map(|it| with_void_version(it).unwrap_or_else(|| it.clone())).collect();
+    let mut results = decide(leader, &voided).await?;
+    for (index, listing) in listings.iter().enumerate().filter(|(_, it)| with_void_version(it).is_some()) {
+        match &mut results[index].result {
+            // The key already has an outcome, and the altered request does not match it. This may be the retry of a
+            // change from before the backup, so send the original request to get its first result. That is safe,
+            // because a used key is never executed again.
+            Err(error) if error.kind == ErrorKind::KeyReused => {
+                results[index] = decide(leader, std::slice::from_ref(listing)).await?.remove(0);
+            }
+            // Replace the usual message. It reports the current version, which may equal the number that the client sent.
+            Err(error) if error.kind == ErrorKind::StockChanged => {
+                error.message = format!(
+                    "the stock may have changed: the cluster was restored or replaced; look the stock up again, and \
+                     specify the cluster in X-Cluster-Id or with --if-version VERSION@{current}"
+                );
+            }
+            _ => {}
+        }
+    }
+    Ok(results)
+}
+
+/// Submits the changes as they are, and returns one result for each.
+async fn decide(leader: &impl Leader, listings: &[Listing]) -> Result<Vec<Decided>, ApiError> {
+    let decisions = leader.submit(listings).await?;
+    if decisions.len() != listings.len() {
+        let error = ApiError::new(ErrorKind::Internal, "the leader's response lacks a result");
+        return Err(error.undecided(Attempt::MaybeRetry));
+    }
+    Ok(listings.iter().zip(decisions).map(|(listing, decision)| listing_response(listing, decision)).collect())
+}
+
+/// The change with [`NO_VERSION`] as its condition. `None` unless it specifies a version, in `version` or in `since`.
+fn with_void_version(listing: &Listing) -> Option<Listing> {
     let ListingChange::Update(
         update @ (Update { version: Some(_), .. }
         | Update { quantity: Some(QuantityChange::Count { since: Some(_), .. }), .. }),
     ) = listing.change
     else {
-        return submit(listing).await;
+        return None;
     };
-    let current = leader.cluster().await?;
-    if is_own(named, Some(&current)) {
-        return submit(listing).await;
-    }
-    let change = ListingChange::Update(Update { version: Some(NO_VERSION), ..update });
-    match submit(Listing { change, ..listing.clone() }).await? {
-        // The key already has an outcome, and the altered request does not match it. This may be the retry of a change
-        // from before the backup, so send the original request to get its first result. That is safe, because a used
-        // key is never executed again.
-        Decided { result: Err(error), .. } if error.kind == ErrorKind::KeyReused => submit(listing).await,
-        // Replace the usual message. It reports the current version, which may equal the number that the client sent.
-        Decided { result: Err(error), is_replay } if error.kind == ErrorKind::StockChanged => {
-            let message = format!(
-                "the stock may have changed: the cluster was restored or replaced; look the stock up again, and \
-                 specify the cluster in X-Cluster-Id or with --if-version VERSION@{current}"
-            );
-            Ok(Decided { result: Err(ApiError { message, ..error }), is_replay })
-        }
-        decided => Ok(decided),
-    }
+    Some(Listing { change: ListingChange::Update(Update { version: Some(NO_VERSION), ..update }), ..listing.clone() })
 }
 
 /// Whether a change is a count that says neither at which version nor since when it holds.
@@ -300,6 +336,8 @@ fn listing_response(&Listing { name, ref change, .. }: &Listing, decision: Decis
             Err(ApiError { message: message.into(), ..rejection.into() })
         }
         Some(Outcome::Rejected(rejection)) => Err(rejection.into()),
+        // An earlier attempt may still take effect.
+        None if decision == Decision::NoSpace => Err(ApiError::no_space().undecided(Attempt::MaybeRetry)),
         // The key belongs to another operation.
         _ => Err(ApiError::key_reused()),
     };

@@ -35,12 +35,14 @@ pub struct StockPageQuery {
     /// Only names that start with this text. Case-sensitive.
     #[param(max_length = 64)]
     prefix: Option<String>,
+    /// Lists the removed stocks in place of the listed ones.
+    removed: Option<bool>,
 }
 
 impl StockPageQuery {
     /// Validates the parameters. Returns `None` if the request has none of them, which asks for all stocks.
     pub fn page(self) -> Result<Option<StockPage>, InvalidValue> {
-        if let Self { after: None, limit: None, prefix: None } = self {
+        if let Self { after: None, limit: None, prefix: None, removed: None } = self {
             return Ok(None);
         }
         let after = self.after.filter(|after| !after.is_empty()).map(|after| StockName::new(&after));
@@ -53,7 +55,7 @@ impl StockPageQuery {
         if prefix.chars().count() > STOCK_NAME_BYTES_MAX {
             return Err(InvalidValue(format!("prefix: expected at most {STOCK_NAME_BYTES_MAX} characters")));
         }
-        Ok(Some(StockPage { after, limit, prefix }))
+        Ok(Some(StockPage { after, limit, prefix, removed: self.removed.unwrap_or_default() }))
     }
 }
 
@@ -63,6 +65,8 @@ pub struct StockPage {
     pub after: Option<StockName>,
     pub limit: usize,
     pub prefix: String,
+    /// Whether the page has the removed stocks, in place of the listed ones.
+    pub removed: bool,
 }
 
 impl StockPage {
@@ -83,7 +87,7 @@ impl StockPage {
     /// the limit to detect whether another page follows.
     pub fn select<'a>(&self, stocks: impl Iterator<Item = &'a Stock>) -> StockList {
         let matching = stocks.take_while(|stock| stock.name.as_bytes().starts_with(self.prefix.as_bytes()));
-        let mut rest = matching.filter(|stock| stock.is_listed());
+        let mut rest = matching.filter(|stock| stock.is_removed == self.removed);
         let data: Vec<StockView> = rest.by_ref().take(self.limit).map(StockView::from).collect();
         // If another stock follows, the next page starts after the last name of this one.
         StockList { next_after: Some(rest.next().and(data.last()).map(|last| last.name)), data }
@@ -92,7 +96,8 @@ impl StockPage {
     /// The path and the query that request this page.
     pub fn path(&self) -> String {
         let after = url_encoded(self.after.as_ref().map_or("", StockName::as_str));
-        format!("/stocks?after={after}&limit={}&prefix={}", self.limit, url_encoded(&self.prefix))
+        let removed = if self.removed { "&removed=true" } else { "" };
+        format!("/stocks?after={after}&limit={}&prefix={}{removed}", self.limit, url_encoded(&self.prefix))
     }
 }
 
@@ -125,7 +130,7 @@ mod tests {
     #[test]
     fn a_limit_outside_its_range_is_rejected_and_not_changed() {
         let limit_of = |limit| {
-            let page = StockPageQuery { after: None, limit, prefix: Some("A".into()) }.page();
+            let page = StockPageQuery { removed: None, after: None, limit, prefix: Some("A".into()) }.page();
             page.map(|page| page.unwrap().limit).map_err(|error| error.to_string())
         };
         assert_eq!(
@@ -148,7 +153,7 @@ mod tests {
             };
             let stocks: BTreeMap<_, _> = names.into_iter().filter_map(stock).collect();
             let expected = StockList::all(stocks.values().filter(|stock| stock.name.as_str().starts_with(&prefix)));
-            let mut page = StockPage { after: None, limit, prefix };
+            let mut page = StockPage { after: None, limit, prefix, removed: false };
             let mut found = Vec::new();
             for _ in 0..expected.data.len().div_ceil(limit).max(1) {
                 let list = page.select(stocks.range((page.start(), Bound::Unbounded)).map(|(_, stock)| stock));

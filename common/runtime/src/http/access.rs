@@ -84,7 +84,7 @@ pub fn reject(error: ApiError, request: &Request) -> Response {
 /// Whether a client may have chosen an idempotency key, in a header or in the unread body.
 pub fn may_have_client_key(request: &Request) -> bool {
     let may_be_in_body = match request.uri().path() {
-        "/orders/batch" | "/admin/stocks" => true,
+        "/orders/batch" | "/admin/stocks" | "/admin/stocks/batch" => true,
         // On a replica, `/orders` also accepts a batch, whose keys are in the body. Only internal listeners, such as
         // those of a replica, store a `Remote` in the request.
         "/orders" => request.extensions().get::<Remote>().is_some(),

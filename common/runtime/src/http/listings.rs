@@ -1,19 +1,20 @@
-//! The HTTP side of `POST /admin/stocks`, which lists, changes or removes a stock. The catalog and the frontends both
-//! offer this route. Its body and its execution are in [`bazaar_protocol::api::listings`].
+//! The HTTP side of `POST /admin/stocks`, which lists, changes or removes a stock, and of its batch. The catalog and the
+//! frontends both offer these routes. The body and its execution are in [`bazaar_protocol::api::listings`].
 
 use axum::{
+    extract::{FromRequest, Request},
     http::{HeaderMap, HeaderName, HeaderValue, header},
     response::{IntoResponse, Response},
 };
 use bazaar_protocol::{
-    Attempt,
+    ApiError, Attempt,
     api::headers as names,
     api::{
-        Data,
-        admin::ListingBody,
+        Data, ErrorBody,
+        admin::{ListingBatchBody, ListingBody, ListingResult},
         listings::{Leader, execute},
     },
-    limits::TRADE_BODY_BYTES_MAX,
+    limits::{BATCH_LISTINGS_MAX, LISTINGS_BODY_BYTES_MAX, TRADE_BODY_BYTES_MAX},
 };
 use bazaar_shop::{IdempotencyKey, Listing};
 use uuid::Uuid;
@@ -35,10 +36,7 @@ pub async fn change(
     // A body that cannot be read may contain an idempotency key, so the request may be a retry.
     let Json(body) = body.map_err(|failure| failure.undecided(Attempt::MaybeRetry))?;
     let attempt = Attempt::retry_if(body.key.is_some() || has_key_header(&headers));
-    if headers.contains_key(header::IF_MATCH) {
-        let message = "a stock change cannot have If-Match; send version with the action 'set' or 'lower'";
-        return Err(ApiFailure::invalid(message).undecided(attempt));
-    }
+    reject_if_match(&headers).map_err(|failure| failure.undecided(attempt))?;
     let named = named_cluster(&headers).map_err(|failure| failure.undecided(attempt))?;
     let change = body.change().map_err(|failure| failure.undecided(attempt))?;
     let key = request_key(&headers, body.key).map_err(|failure| failure.undecided(attempt))?;
@@ -46,7 +44,7 @@ pub async fn change(
     // The catalog and the frontends both store the key under the name of the sender's token. So a client may send its
     // retry to either of them.
     let listing = Listing { key: key.scoped(sender.scope()), name: body.name, change, reference: body.reference };
-    let decided = execute(leader, listing, named.as_ref()).await;
+    let decided = execute(leader, &[listing], named.as_ref()).await.map(|mut results| results.remove(0));
     let is_replay = decided.as_ref().is_ok_and(|decided| decided.is_replay);
     let mut response = match decided.map_err(|error| error.undecided(attempt)).and_then(|decided| decided.result) {
         Ok(receipt) => JsonResponse(Data { data: receipt }).into_response(),
@@ -58,6 +56,44 @@ pub async fn change(
         response.headers_mut().insert(HeaderName::from_static(names::IDEMPOTENCY_REPLAYED), yes);
     }
     Ok(response)
+}
+
+/// Handles a batch of stock changes, and responds with one result for each. The caller must have checked the sender's
+/// permission.
+pub async fn change_all(leader: &impl Leader, sender: &Sender, request: Request) -> Result<Response, ApiFailure> {
+    let respond = async {
+        reject_if_match(request.headers())?;
+        if has_key_header(request.headers()) {
+            return Err(ApiFailure::invalid("a batch cannot have Idempotency-Key; give each change its own key"));
+        }
+        let named = named_cluster(request.headers())?;
+        let Json(ListingBatchBody { changes }) = Json::<_, LISTINGS_BODY_BYTES_MAX>::from_request(request, &()).await?;
+        if !(1..=BATCH_LISTINGS_MAX).contains(&changes.len()) {
+            let count = changes.len();
+            return Err(ApiFailure::invalid(format!("changes: expected 1 to {BATCH_LISTINGS_MAX}, got {count}")));
+        }
+        let listing = |(index, body): (usize, ListingBody)| {
+            let change =
+                body.change().map_err(|error| ApiError::invalid(format!("changes[{index}]: {}", error.message)))?;
+            let key = body.key.unwrap_or_else(new_key).scoped(sender.scope());
+            Ok(Listing { key, name: body.name, change, reference: body.reference })
+        };
+        let listings = changes.into_iter().enumerate().map(listing).collect::<Result<Vec<_>, ApiError>>()?;
+        let results =
+            execute(leader, &listings, named.as_ref()).await?.into_iter().map(|decided| match decided.result {
+                Ok(receipt) => ListingResult::Applied(receipt),
+                Err(error) => ListingResult::Failed(ErrorBody { error }),
+            });
+        Ok(JsonResponse(Data { data: results.collect::<Vec<_>>() }).into_response())
+    };
+    // The keys are in the body, so any batch may be a retry.
+    respond.await.map_err(|failure| failure.undecided(Attempt::MaybeRetry))
+}
+
+/// Ignoring the header could execute a change that the client wanted rejected.
+fn reject_if_match(headers: &HeaderMap) -> Result<(), ApiFailure> {
+    let message = "a stock change cannot have If-Match; send version with the action 'set' or 'lower'";
+    if headers.contains_key(header::IF_MATCH) { Err(ApiFailure::invalid(message)) } else { Ok(()) }
 }
 
 /// Generates a unique idempotency key for a change that arrived without one.

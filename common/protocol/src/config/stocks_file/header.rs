@@ -136,6 +136,9 @@ impl Header {
         let next = match missing[..] {
             ["max_quantity"] => "import with --column max_quantity=COLUMN, or with --column max_quantity= for none",
             _ if missing.iter().any(|name| !name.is_ascii()) => "check the spelling, and save the file as UTF-8",
+            ["price" | "quantity"] if others == "none" => {
+                "add that column, or import with --update to change existing stocks"
+            }
             _ => "add or rename columns, or import with --column FIELD=COLUMN",
         };
         Err(format!("the header is missing {} (other columns: {others}); {next}", missing.join(" and ")))

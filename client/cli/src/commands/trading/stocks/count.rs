@@ -68,7 +68,7 @@ impl Movement {
         if counted == self.then().on_hand || counted.saturating_add_signed(self.traded) == self.on_hand {
             return Ok(None);
         }
-        ensure!(!self.is_outdated, OUTDATED);
+        ensure!(!self.is_outdated, "{OUTDATED}, or delete its quantity from the file");
         Ok(Some(self.change(counted)))
     }
 }
