@@ -1,7 +1,7 @@
 //! Who may join the cluster, how a leader steps down, and when a member must stop.
 
 use bazaar_protocol::{
-    api::{BootstrapPlan, BootstrapStep, Finalized, MemberChange},
+    api::{BootstrapStep, Finalized, MemberChange},
     internal::JoinRequest,
     status::events::EventDetails,
 };

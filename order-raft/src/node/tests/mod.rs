@@ -17,6 +17,7 @@ use std::{fmt::Debug, net::SocketAddr, path::PathBuf, pin::Pin};
 use anyhow::{Result, bail};
 use bazaar_protocol::{
     Address, ReplicaId,
+    api::{BootstrapPlan, InitialMember},
     config::{ClusterConfig, ReplicaConfig},
 };
 use bazaar_runtime::{Auth, Clock, HttpLimits, Tls, serve, storage::disk::Room};
@@ -217,7 +218,16 @@ impl Cluster {
 
         let (data, state) = open_for_tasks();
         let path = data.as_path();
-        let identity = Identity::create_restored(path, RaftId::initial(LEADER), CLUSTER.parse().unwrap()).unwrap();
+        let mut identity = Identity::create_restored(path, RaftId::initial(LEADER), CLUSTER.parse().unwrap()).unwrap();
+        let member = |replica: &ReplicaConfig| InitialMember {
+            id: replica.id,
+            incarnation: RaftId::initial(replica.id).incarnation,
+            service: replica.service.to_string(),
+            peers: replica.peers.to_string(),
+            admin: replica.admin.to_string(),
+        };
+        let members = config.replicas.iter().map(member).collect();
+        identity.prepare(path, BootstrapPlan { cluster_id: CLUSTER.parse().unwrap(), members }).unwrap();
         let log = LogStore::open(&path.join("raft"), |_| {}).unwrap();
         let stores = Stores { identity, log, state: Arc::clone(&state) };
         let work = CancellationToken::new();

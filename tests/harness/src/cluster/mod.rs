@@ -447,7 +447,13 @@ impl Cluster {
         for id in REPLICAS {
             self.wait_alive(Name::Replica(id)).await?;
         }
-        let output = self.run_bazaar("created", &["init", "--wait-s", &WAIT_MAX.as_secs().to_string()]).await?;
+        let wait_s = WAIT_MAX.as_secs().to_string();
+        let mut arguments = vec!["init", "--wait-s", &wait_s];
+        if self.token.is_none() && self.extra_config.contains("[auth]") {
+            // The administrator of `tokens_file`.
+            arguments.extend(["--token", "boss"]);
+        }
+        let output = self.run_bazaar("created", &arguments).await?;
         let id = output.lines().find_map(|line| line.strip_prefix("created cluster "));
         self.created_id = Some(id.with_context(|| format!("no cluster was created:\n{output}"))?.to_owned());
         Ok(())

@@ -8,8 +8,8 @@ use super::Document;
 /// The request fields that may be null. Generated clients send null for each of them that the caller omits. So add a
 /// field only if null means the same as leaving it out, and if leaving it out lifts no limit.
 const NULLABLE: [&str; 7] = ["key", "reference", "account", "price", "on_hand", "quantity", "open"];
-/// Batch results are untagged. Instead, the API guarantees that none has both of these fields.
-const EXCLUSIVE: [&str; 2] = ["transaction_number", "error"];
+/// Batch results are untagged. Instead, the API guarantees that none has both `error` and another of these fields.
+const EXCLUSIVE: [&str; 3] = ["transaction_number", "shortfall", "error"];
 
 impl Document {
     /// Checks that no value matches two members of a union, and that only harmless request fields are nullable.
