@@ -13,6 +13,7 @@ REPLACEMENTS = [
     (r"class AsyncBazaar", "class Bazaar"),
     (r"(AsyncGenerator\[.*, None)\]", r"\1, None]"),
     (r"Async(Generator|Iterator|Transport)", r"\1"),
+    (r"_async_transport", "_transport"),
     # Only the client for asyncio requires a key.
     (r"(\*,\s+key: str),", r"\1 = NEW_KEY,"),
 ]

@@ -1,11 +1,7 @@
 """Checks the arguments of a call, and converts them for its request."""
 
-import json
-import re
 import time
 import uuid
-from collections.abc import Mapping
-from decimal import Decimal
 from enum import Enum
 from typing import Any
 from urllib.parse import quote
@@ -23,26 +19,6 @@ class Default(Enum):
 NEW_KEY: Any = Default.NEW_KEY
 ANY_ACCOUNT: Any = Default.ANY_ACCOUNT
 ANY_VERSION: Any = Default.ANY_VERSION
-
-MONEY_FIELDS = ("price", "limit_price")
-
-
-def encode(value: object, field: str = "") -> str:
-    """Writes JSON. The json module cannot write a Decimal."""
-    # Money is a string after an application stores it as JSON.
-    if field in MONEY_FIELDS and isinstance(value, str):
-        if not re.fullmatch(r"-?[0-9]+(\.[0-9]+)?", value):
-            raise ValueError(f'{field}: expected an amount such as "15.99", got {value!r}')
-        value = Decimal(value)
-    if isinstance(value, Decimal):
-        if not value.is_finite() or value != round(value, 2):
-            raise ValueError(f"expected an amount with at most two decimals, got {value!r}")
-        return f"{value:.2f}"
-    if isinstance(value, Mapping):
-        return "{" + ",".join(f"{json.dumps(name)}:{encode(item, name)}" for name, item in value.items()) + "}"
-    if isinstance(value, (list, tuple)):
-        return "[" + ",".join(map(encode, value)) + "]"
-    return json.dumps(value, allow_nan=False)
 
 
 def new_key() -> str:

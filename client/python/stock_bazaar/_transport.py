@@ -1,120 +1,131 @@
-"""Sends, reads and sleeps, once with blocking calls and once with asyncio. `_calls` makes all decisions."""
+"""Sends, reads and sleeps with blocking calls, through http.client. `_calls` makes all decisions."""
 
-import asyncio
+import os
+import socket
+import ssl
 import time
-from collections.abc import AsyncGenerator, AsyncIterator, Generator, Iterator
-from contextlib import asynccontextmanager, contextmanager, nullcontext, suppress
-from queue import Empty
+from collections.abc import Generator, Iterator
+from contextlib import contextmanager, nullcontext, suppress
+from http.client import HTTPConnection, HTTPException, HTTPResponse
+from queue import Empty, SimpleQueue
 from typing import Any
 
-import httpx
+from urllib3.util import wait_for_read
 
-from ._calls import Call, Request, Session
+from ._calls import CALLS_IN_FLIGHT_MAX, IDLE_SECONDS_MAX, Call, Request, Session, is_reusable_after
+from ._failures import connect_failure, exchange_failure
+from ._frontend import Frontend
+from ._sockets import open_socket, over
 from .response import ResponseInfo
 
+CHUNK_BYTES_MAX = 1 << 18
 
-class Transport(Session[httpx.Client]):
-    connection_kind = httpx.Client
 
-    def send(self, request: Request) -> tuple[Any, ResponseInfo]:
-        self.refuse_if_closed()
-        [(body, info)] = self.run(request)
-        return body, info
+class _Pool:
+    """The slots and idle connections of one process. A lock would not be safe with forks and signal handlers."""
+
+    def __init__(self, frontends: list[Frontend]):
+        self.free_slots: SimpleQueue[None] = SimpleQueue()
+        for _ in range(CALLS_IN_FLIGHT_MAX):
+            self.free_slots.put(None)
+        self.idle: dict[Frontend, list[tuple[HTTPConnection, float]]] = {frontend: [] for frontend in frontends}
 
     @contextmanager
-    def slot(self, call: Call[httpx.Client]) -> Iterator[None]:
-        free = self.slots.of_process()
+    def slot(self, call: Call) -> Iterator[None]:
         try:
-            free.get(timeout=call.seconds_left())
+            self.free_slots.get(timeout=call.seconds_left())
         except Empty:
             raise call.no_slot_error() from None
         try:
             call.begin()
             yield
         finally:
-            free.put(None)
+            self.free_slots.put(None)
+
+    def take(self, call: Call) -> HTTPConnection:
+        with suppress(IndexError):
+            # A stream needs a new connection, which `close` can interrupt.
+            while not call.request.is_stream:
+                connection, since = self.idle[call.frontend].pop()
+                # An idle socket is readable if the other side has closed it.
+                if time.monotonic() - since < IDLE_SECONDS_MAX and not wait_for_read(connection.sock, 0):
+                    return connection
+                connection.close()
+        try:
+            return over(open_socket(call))
+        except (OSError, HTTPException) as error:
+            raise connect_failure(error, call.frontend) from None
+
+    def close(self) -> None:
+        for idle in self.idle.values():
+            with suppress(IndexError):
+                while True:
+                    idle.pop()[0].close()
+
+
+class Transport(Session[_Pool]):
+    def send(self, request: Request) -> tuple[Any, ResponseInfo]:
+        self.refuse_if_closed()
+        [(body, info)] = self.run(request)
+        return body, info
 
     def run(self, request: Request) -> Generator[tuple[Any, Any], None, None]:
         """Yields the cursors and events of a stream, or else the one result."""
-        call = Call(self, request)
-        with call.keeping_key(), nullcontext() if request.is_stream else self.slot(call):
+        call, pool = Call(self, request), self._pool()
+        with call.keeping_key(), nullcontext() if request.is_stream else pool.slot(call):
             while not call.is_over:
                 with call.attempt():
-                    idle = call.frontend.idle_connections()
-                    client = call.take_connection(idle)
-                    try:
-                        response = client.send(call.http_request(client, call.on_trace), stream=True)
-                        call.on_head(response)
-                        for chunk in response.iter_bytes():
-                            yield from call.on_chunk(chunk)
-                        result = call.on_end()
-                    finally:
-                        if not call.keep_connection(client, idle):
-                            client.close()
-                    yield result
+                    yield from self._exchange(call, pool)
+                    yield call.on_end()
                 for seconds in call.pauses():
                     time.sleep(seconds)
 
     def close(self) -> None:
         self.end_calls()
-        for frontend in self.frontends:
-            with suppress(IndexError):
-                while True:
-                    frontend.idle_connections().pop().close()
+        self._pool().close()
 
+    def _pool(self) -> _Pool:
+        process = os.getpid()
+        return self.pools.get(process) or self.pools.setdefault(process, _Pool(self.frontends))
 
-class AsyncTransport(Session[httpx.AsyncClient]):
-    connection_kind = httpx.AsyncClient
-
-    async def send(self, request: Request) -> tuple[Any, ResponseInfo]:
-        self.refuse_if_closed()
-        [(body, info)] = [result async for result in self.run(request)]
-        return body, info
-
-    @asynccontextmanager
-    async def slot(self, call: Call[httpx.AsyncClient]) -> AsyncIterator[None]:
-        free = self.slots.of_loop()
+    def _exchange(self, call: Call, pool: _Pool) -> Iterator[tuple[str, Any]]:
+        method, target, headers = call.http_request()
+        connection, is_reusable = pool.take(call), False
+        sock = connection.sock
         try:
-            async with asyncio.timeout(call.seconds_left()):
-                await free.acquire()
-        except TimeoutError:
-            raise call.no_slot_error() from None
-        try:
-            call.begin()
-            yield
+            _limit_wait(sock, call)
+            # A server may refuse a request and hang up before it has read the body. Its response says why.
+            with suppress(ConnectionError, ssl.SSLEOFError):
+                connection.request(method, target, call.request.body, headers)
+            _limit_wait(sock, call)
+            with connection.getresponse() as response:
+                call.on_head(response.status, response.headers.raw_items())
+                while response.length != 0:
+                    _limit_wait(sock, call)
+                    if not (chunk := response.read1(CHUNK_BYTES_MAX)):
+                        break
+                    yield from call.on_chunk(chunk)
+                if response.length or (not call.received and _may_lack_headers(response)):
+                    raise HTTPException("the connection was closed")
+            is_reusable = not (response.will_close or call.request.is_stream) and is_reusable_after(response.status)
+        except (OSError, HTTPException) as error:
+            raise exchange_failure(error) from None
         finally:
-            free.release()
+            if is_reusable:
+                pool.idle[call.frontend].append((connection, time.monotonic()))
+            else:
+                connection.close()
+            if self.is_closed:
+                pool.close()
 
-    async def run(self, request: Request) -> AsyncGenerator[tuple[Any, Any], None]:
-        """Yields the cursors and events of a stream, or else the one result."""
-        call = Call(self, request)
 
-        async def trace(step: str, details: dict[str, Any]) -> None:
-            call.on_trace(step, details)
+def _limit_wait(sock: socket.socket, call: Call) -> None:
+    # Setting a timeout is a system call, which lets another thread take the interpreter.
+    if (seconds := call.patience()) != sock.gettimeout():
+        sock.settimeout(seconds)
 
-        with call.keeping_key():
-            async with nullcontext() if request.is_stream else self.slot(call):
-                while not call.is_over:
-                    with call.attempt():
-                        idle = call.frontend.idle_connections(asyncio.get_running_loop())
-                        client = call.take_connection(idle)
-                        try:
-                            response = await client.send(call.http_request(client, trace), stream=True)
-                            call.on_head(response)
-                            async for chunk in response.aiter_bytes():
-                                for event in call.on_chunk(chunk):
-                                    yield event
-                            result = call.on_end()
-                        finally:
-                            if not call.keep_connection(client, idle):
-                                await client.aclose()
-                        yield result
-                    for seconds in call.pauses():
-                        await asyncio.sleep(seconds)
 
-    async def close(self) -> None:
-        self.end_calls()
-        for frontend in self.frontends:
-            idle = frontend.idle_connections(asyncio.get_running_loop())
-            while idle:
-                await idle.pop().aclose()
+def _may_lack_headers(response: HTTPResponse) -> bool:
+    """http.client takes the end of a connection for the end of the headers. Complete ones say how the body ends."""
+    is_framed = response.length is not None or response.chunked or "Connection" in response.headers
+    return response.version == 11 and not is_framed

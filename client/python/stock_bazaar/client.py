@@ -5,10 +5,11 @@ from collections.abc import Generator, Iterator, Mapping
 from typing import Any, Literal, Self, cast, overload
 
 from . import types
-from ._arguments import ANY_ACCOUNT, ANY_VERSION, NEW_KEY, account_filter, checked_key, encode, new_key, path_segment
-from ._calls import Request
+from ._arguments import ANY_ACCOUNT, ANY_VERSION, NEW_KEY, account_filter, checked_key, new_key, path_segment
 from ._transport import Transport
-from .response import with_info
+from ._calls import Request
+from ._json import encode
+from .response import each_with_info, with_info
 
 
 class Bazaar:
@@ -29,7 +30,6 @@ class Bazaar:
       for example after a crash. `AsyncBazaar` requires it, because a cancelled task cannot return a key. `Bazaar` makes
       one for each call that has none. If `KeyboardInterrupt` ends that call, its `__cause__` has the `key`.
     - `timeout`: total seconds for all attempts, instead of `retry_seconds`. For a list, it applies per page.
-      If a response stalls halfway, the call can take up to twice as long.
     - `cluster_id`: the cluster from which you have an order number or a version; see `response_info`.
     - `after`: a list starts after the item with this number, id or name, and continues through all pages.
     """
@@ -138,7 +138,9 @@ class Bazaar:
         if not keys:
             return []
         headers = {"Content-Type": "application/json", "X-Cluster-Id": cluster_id}
-        return list(self._data(Request("/orders/batch", {}, headers, timeout, keys[0], encode(body))))
+        request = Request("/orders/batch", {}, headers, timeout, keys[0], encode(body))
+        results, info = self._transport.send(request)
+        return list(each_with_info(results["data"], info))
 
     def get_order(
         self, number: int, *, cluster_id: str | None = None, timeout: float | None = None
@@ -163,7 +165,7 @@ class Bazaar:
         before: int | None = None,
         order: Literal["asc", "desc"] = "asc",
         cluster_id: str | None = None,
-        page_size: int = 100,
+        page_size: int = 1000,
         timeout: float | None = None,
     ) -> Iterator[types.Order]:
         query = {"name": name, "account": account_filter(account), "after": after, "before": before, "order": order}
@@ -208,7 +210,7 @@ class Bazaar:
         account: str = ANY_ACCOUNT,
         made_by: str | None = None,
         after: int | None = None,
-        page_size: int = 100,
+        page_size: int = 1000,
         timeout: float | None = None,
     ) -> Iterator[types.Basket]:
         """The open holds. `made_by` is the name of a token, and needs the `admin` scope."""
@@ -250,7 +252,7 @@ class Bazaar:
         return cast(types.BasketReturn, self._post(f"/baskets/{id:d}/returns", body, key, timeout, cluster_id))
 
     def list_positions(
-        self, account: str, *, after: str | None = None, page_size: int = 100, timeout: float | None = None
+        self, account: str, *, after: str | None = None, page_size: int = 1000, timeout: float | None = None
     ) -> Iterator[types.Position]:
         return self._items(f"/accounts/{path_segment(account)}", None, timeout, after=after, limit=page_size)
 
@@ -264,7 +266,7 @@ class Bazaar:
         after: int | None = None,
         since: str | None = None,
         cluster_id: str | None = None,
-        page_size: int = 100,
+        page_size: int = 1000,
         timeout: float | None = None,
     ) -> Iterator[types.Event]:
         """`since` is a time, such as "2026-03-01T09:30:00Z"."""
@@ -339,7 +341,7 @@ class Bazaar:
         while True:
             page, info = self._transport.send(Request(path, query, {"X-Cluster-Id": cluster_id}, timeout))
             items = page["data"]
-            for item in with_info(items if isinstance(items, list) else items["positions"], info):
+            for item in each_with_info(items if isinstance(items, list) else items["positions"], info):
                 yield item
             # After a restore, the next page must fail, and not continue in another history.
             query[cursor], cluster_id = page.get(f"next_{cursor}"), info.cluster_id
@@ -355,5 +357,5 @@ class Bazaar:
         # An error, because a loop that reopens its stream whenever it ends would otherwise spin.
         self._transport.refuse_if_closed()
         return self._transport.run(
-            Request(path, query, {"X-Cluster-Id": cluster_id}, timeout, accept="text/event-stream")
+            Request(path, query, {"X-Cluster-Id": cluster_id}, timeout, accept="text/event-stream", is_stream=True)
         )

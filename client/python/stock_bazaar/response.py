@@ -1,6 +1,6 @@
 """Metadata from the response headers."""
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
@@ -33,11 +33,15 @@ class _Result(dict[str, Any]):
 
 
 def with_info(data: Any, info: ResponseInfo) -> Any:
-    if isinstance(data, list):
-        return [with_info(item, info) for item in data]
     result = _Result(data)
     result.info = info
     return result
+
+
+def each_with_info(items: Iterable[Any], info: ResponseInfo) -> Iterator[Any]:
+    for result in map(_Result, items):
+        result.info = info
+        yield result
 
 
 def response_info(result: Mapping[str, object]) -> ResponseInfo:

@@ -65,7 +65,7 @@ async fn the_money_of_the_example_shop_equals_its_tickets_wherever_it_is_killed(
 #[tokio::test]
 #[cfg_attr(not(feature = "python"), ignore = "needs Python")]
 async fn each_customer_in_a_rush_pays_for_exactly_their_tickets() -> Result<()> {
-    run_while_killing_leaders(prepare_shop("50", "").await?, "rush.py").await
+    run_while_killing_leaders(prepare_shop("50", "httpx").await?, "rush.py").await
 }
 
 #[tokio::test]
