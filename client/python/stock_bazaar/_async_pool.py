@@ -47,6 +47,12 @@ class _Response(aiohttp.ClientResponse):
                 protocol.close()
         return self
 
+    def close(self) -> None:
+        # A graceful close would keep the socket until a frontend that may be dead has read everything and ended TLS.
+        if self.connection is not None and (transport := self.connection.transport):
+            transport.abort()
+        super().close()
+
 
 async def _closing(connector: _Connector) -> AsyncGenerator[None, None]:
     """A loop finishes a started generator when it shuts down, or when nobody refers to the generator any more."""

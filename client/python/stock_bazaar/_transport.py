@@ -99,6 +99,10 @@ class Transport(Session[_Pool]):
                 connection.request(method, target, call.request.body, headers)
             _limit_wait(sock, call)
             with connection.getresponse() as response:
+                # http.client skips no interim response but 100, and would give the final one to the next call.
+                while response.status < 200:
+                    response.headers = None  # type: ignore[assignment]
+                    response.begin()
                 call.on_head(response.status, response.headers.raw_items())
                 while response.length != 0:
                     _limit_wait(sock, call)

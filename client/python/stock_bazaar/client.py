@@ -30,6 +30,7 @@ class Bazaar:
       for example after a crash. `AsyncBazaar` requires it, because a cancelled task cannot return a key. `Bazaar` makes
       one for each call that has none. If `KeyboardInterrupt` ends that call, its `__cause__` has the `key`.
     - `timeout`: total seconds for all attempts, instead of `retry_seconds`. For a list, it applies per page.
+      If a response stalls within its headers, a blocking call can take up to twice as long.
     - `cluster_id`: the cluster from which you have an order number or a version; see `response_info`.
     - `after`: a list starts after the item with this number, id or name, and continues through all pages.
     """

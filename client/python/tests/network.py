@@ -136,6 +136,12 @@ def a_redirect_is_not_followed(client):
     assert not other.accepted and not retries
 
 
+def an_interim_response_is_skipped(client):
+    server = Server(b"HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\n" + response())
+    bazaar = client(server.url)
+    assert buy(bazaar) == buy(bazaar) and len(server.accepted) == 1 and not retries
+
+
 def a_wrong_certificate_fails_at_once(client):
     server = secure_server()
     assert buy(client(server.url, ca=CA))
@@ -220,6 +226,11 @@ def an_unknown_name_is_retried_only_if_it_can_come_back(client):
     assert not retries
     resolver.names["busy.test"] = socket.gaierror(socket.EAI_AGAIN, "try again")
     failure(UnknownOutcome, "try again", buy, client("http://busy.test", retry_seconds=0))
+    with patch.object(_async_pool, "ADDRESS_CACHE_SECONDS", 0):
+        bazaar = client(Server(response(headers="Connection: close\r\n"), host="shop.test").url, retry_seconds=0)
+        buy(bazaar)
+    del resolver.names["shop.test"]
+    failure(UnknownOutcome, "no name", buy, bazaar)
 
 
 def each_address_of_a_name_is_tried(client):
@@ -264,7 +275,8 @@ def a_broken_response_is_retried_with_the_same_key(client):
         complete[:-1],
         error(409, "x")[:-9],
     ]
-    broken += [CHUNKED + b"9\r\n{", CHUNKED + b"zz\r\n", response(body=b"{"), response(body=b"\xff")]
+    broken += [CHUNKED + b"9\r\n{", CHUNKED + b"zz\r\n"]
+    broken += [response(body=body, headers="Connection: close\r\n") for body in [b"{", b"\xff"]]
     for data in broken:
         for call in [buy, lambda bazaar: bazaar.get_stock("Mug")]:
             retries.clear()
@@ -482,6 +494,7 @@ for test in [
     money_stays_exact,
     a_request_arrives_as_it_was_written,
     a_redirect_is_not_followed,
+    an_interim_response_is_skipped,
     a_wrong_certificate_fails_at_once,
     a_server_that_wants_a_client_certificate_fails_at_once,
     a_proxy_gets_its_password_and_never_the_token,

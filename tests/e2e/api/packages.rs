@@ -100,7 +100,7 @@ async fn the_python_package_survives_the_death_of_the_leader_and_of_frontends() 
 async fn the_python_clients_handle_bad_networks_and_can_be_cancelled_and_closed() -> Result<()> {
     let cluster = Cluster::start().await?;
     wait_installed(shell(&cluster, "install", &format!("{INSTALL_PYTHON} anyio trustme"))?).await?;
-    wait_success(shell(&cluster, "network", r#"exec venv/bin/python "$project/client/python/tests/network.py""#)?)
+    wait_installed(shell(&cluster, "network", r#"exec venv/bin/python "$project/client/python/tests/network.py""#)?)
         .await?;
     let run = r#"exec venv/bin/python "$project/client/python/tests/asynchronous.py""#;
     wait_success(shell(&cluster, "asynchronous", &format!("{run} {}", cluster.url()))?).await.map(drop)
