@@ -1,9 +1,11 @@
 """The connections of the asyncio client, and the settings that make aiohttp behave like the blocking one."""
 
+import asyncio
 import os
 import ssl
 import weakref
 from collections.abc import AsyncGenerator
+from contextlib import suppress
 
 import aiohttp
 from aiohttp.connector import Connection
@@ -59,8 +61,20 @@ async def _closing(connector: _Connector) -> AsyncGenerator[None, None]:
     try:
         yield
     finally:
-        if connector.process == os.getpid() and not connector.closed:
-            await connector.close()
+        if connector.process == os.getpid():
+            # Without the wait of `close`, for which a loop that is shutting down has no time.
+            connector._close(abort_ssl=True)
+
+
+def _abandon(
+    session: aiohttp.ClientSession, closing: AsyncGenerator[None, None], loop: asyncio.AbstractEventLoop
+) -> None:
+    # A detached session does not log that it was never closed.
+    session.detach()
+    # This loop may never run again to finish the generator.
+    if not loop.is_running():
+        with suppress(StopIteration):
+            closing.aclose().send(None)
 
 
 class Pool:
@@ -80,8 +94,7 @@ class Pool:
         self.session._retry_connection = False
         self.requests_in_flight = 0
         self._closing = _closing(connector)
-        # A detached session does not log that it was never closed.
-        weakref.finalize(self, self.session.detach)
+        weakref.finalize(self, _abandon, self.session, self._closing, asyncio.get_running_loop())
 
     async def start(self) -> None:
         await anext(self._closing)

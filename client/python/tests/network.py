@@ -431,8 +431,14 @@ def an_asyncio_client_that_is_never_closed_leaves_nothing_behind():
         bazaar, loop = stock_bazaar.AsyncBazaar(sys.argv[1]), asyncio.new_event_loop()
         loop.run_until_complete(bazaar.get_stock("Mug"))
         loop.close()
-        asyncio.run(bazaar.get_stock("Mug"))""",
-        server.url,
+        asyncio.run(bazaar.get_stock("Mug"))
+        async def main():
+            bazaar = stock_bazaar.AsyncBazaar(sys.argv[1])
+            await bazaar.get_stock("Mug")
+            async for _ in bazaar.stream_orders():
+                break
+        asyncio.run(main())""",
+        Server(response(), response(), response(), STREAM + event(1)).url,
     )
 
 
@@ -450,6 +456,7 @@ def a_forked_process_leaves_the_connections_of_its_parent_alone():
         if not (child := os.fork()):
             blocking.get_stock("child"), asyncio.run(bazaar.get_stock("child"))
             blocking.close(), asyncio.run(bazaar.close()), gc.collect()
+            loop.run_until_complete(asyncio.sleep(0.01))
             os._exit(0)
         assert os.waitpid(child, 0)[1] == 0
         blocking.get_stock("parent"), loop.run_until_complete(bazaar.get_stock("parent"))""",
