@@ -28,9 +28,9 @@ def new_key() -> str:
 
 
 def checked_key(key: object) -> str:
-    if not (isinstance(key, str) and key.strip() and key.isascii() and key.strip().isprintable()):
+    if not (isinstance(key, str) and (stripped := key.strip()) and key.isascii() and stripped.isprintable()):
         raise ValueError(f"key: expected a string of printable ASCII characters, got {key!r}")
-    return key.strip()
+    return stripped
 
 
 def account_filter(account: str) -> str | None:

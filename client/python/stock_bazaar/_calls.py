@@ -216,7 +216,7 @@ class Call:
         headers = {"Host": frontend.host, "User-Agent": "stock-bazaar-python", "Accept-Encoding": "identity"}
         for name, value in request.headers.items():
             if value is not None:
-                # The libraries differ in what they refuse, and their messages quote the value.
+                # A line break would start another header. The message must not quote the value.
                 if not (str.isascii(value) and value.isprintable()):
                     raise Failure("a header has invalid characters", "nothing", False)
                 headers[name] = value

@@ -1,11 +1,11 @@
-"""Opens the connections of the blocking client. Every step ends with the call's timeout, including the name lookup."""
+"""The sockets of the blocking client. Every step ends with the call's timeout, including the name lookup."""
 
 import ipaddress
 import socket
 from collections.abc import Sequence
 from contextlib import ExitStack, suppress
 from functools import partial
-from http.client import HTTPConnection, HTTPResponse
+from http.client import HTTPResponse
 from threading import Thread
 from time import monotonic
 from typing import Any, cast
@@ -88,18 +88,21 @@ def _connect(call: Call, url: URL) -> socket.socket:
 
 def _tunnel(sock: socket.socket, proxy: Proxy, url: URL) -> None:
     target = f"{url.host_subcomponent}:{url.port}"
-    over(sock).request("CONNECT", target, headers={"Host": target, **proxy.headers})
+    send_request(sock, "CONNECT", target, {"Host": target, **proxy.headers})
     with HTTPResponse(sock, method="CONNECT") as response:
         response.begin()
         if not 200 <= response.status < 300:
             raise proxy_failure(response.status)
 
 
-def over(sock: socket.socket) -> HTTPConnection:
-    """Speaks HTTP on this socket only. By default, http.client would reconnect by itself, and without TLS."""
-    connection = HTTPConnection("")
-    connection.sock, connection.auto_open = sock, False
-    return connection
+def send_request(
+    sock: socket.socket, method: str, target: str, headers: dict[str, str], body: bytes | None = None
+) -> None:
+    """The target must be encoded, and the headers checked. http.client would check them again, and write twice."""
+    lines = [f"{name}: {value}\r\n" for name, value in headers.items()]
+    if body is not None:
+        lines.append(f"Content-Length: {len(body)}\r\n")
+    sock.sendall(f"{method} {target} HTTP/1.1\r\n{''.join(lines)}\r\n".encode() + (body or b""))
 
 
 def open_socket(call: Call) -> socket.socket:

@@ -1,4 +1,4 @@
-"""Sends, reads and sleeps with blocking calls, through http.client. `_calls` makes all decisions."""
+"""Sends, reads and sleeps with blocking calls. http.client parses the responses, and `_calls` makes all decisions."""
 
 import os
 import socket
@@ -6,7 +6,7 @@ import ssl
 import time
 from collections.abc import Generator, Iterator
 from contextlib import contextmanager, nullcontext, suppress
-from http.client import HTTPConnection, HTTPException, HTTPResponse
+from http.client import HTTPException, HTTPResponse
 from queue import Empty, SimpleQueue
 from typing import Any
 
@@ -15,7 +15,7 @@ from urllib3.util import wait_for_read
 from ._calls import CALLS_IN_FLIGHT_MAX, IDLE_SECONDS_MAX, Call, Request, Session, is_reusable_after
 from ._failures import connect_failure, exchange_failure
 from ._frontend import Frontend
-from ._sockets import open_socket, over
+from ._sockets import open_socket, send_request
 from .response import ResponseInfo
 
 CHUNK_BYTES_MAX = 1 << 18
@@ -28,7 +28,7 @@ class _Pool:
         self.free_slots: SimpleQueue[None] = SimpleQueue()
         for _ in range(CALLS_IN_FLIGHT_MAX):
             self.free_slots.put(None)
-        self.idle: dict[Frontend, list[tuple[HTTPConnection, float]]] = {frontend: [] for frontend in frontends}
+        self.idle: dict[Frontend, list[tuple[socket.socket, float]]] = {frontend: [] for frontend in frontends}
 
     @contextmanager
     def slot(self, call: Call) -> Iterator[None]:
@@ -42,17 +42,17 @@ class _Pool:
         finally:
             self.free_slots.put(None)
 
-    def take(self, call: Call) -> HTTPConnection:
+    def take(self, call: Call) -> socket.socket:
         with suppress(IndexError):
             # A stream needs a new connection, which `close` can interrupt.
             while not call.request.is_stream:
-                connection, since = self.idle[call.frontend].pop()
+                sock, since = self.idle[call.frontend].pop()
                 # An idle socket is readable if the other side has closed it.
-                if time.monotonic() - since < IDLE_SECONDS_MAX and not wait_for_read(connection.sock, 0):
-                    return connection
-                connection.close()
+                if time.monotonic() - since < IDLE_SECONDS_MAX and not wait_for_read(sock, 0):
+                    return sock
+                sock.close()
         try:
-            return over(open_socket(call))
+            return open_socket(call)
         except (OSError, HTTPException) as error:
             raise connect_failure(error, call.frontend) from None
 
@@ -90,15 +90,15 @@ class Transport(Session[_Pool]):
 
     def _exchange(self, call: Call, pool: _Pool) -> Iterator[tuple[str, Any]]:
         method, target, headers = call.http_request()
-        connection, is_reusable = pool.take(call), False
-        sock = connection.sock
+        sock, is_reusable = pool.take(call), False
         try:
             _limit_wait(sock, call)
             # A server may refuse a request and hang up before it has read the body. Its response says why.
             with suppress(ConnectionError, ssl.SSLEOFError):
-                connection.request(method, target, call.request.body, headers)
+                send_request(sock, method, target, headers, call.request.body)
             _limit_wait(sock, call)
-            with connection.getresponse() as response:
+            with HTTPResponse(sock) as response:
+                response.begin()
                 # http.client skips no interim response but 100, and would give the final one to the next call.
                 while response.status < 200:
                     response.headers = None  # type: ignore[assignment]
@@ -116,9 +116,9 @@ class Transport(Session[_Pool]):
             raise exchange_failure(error) from None
         finally:
             if is_reusable:
-                pool.idle[call.frontend].append((connection, time.monotonic()))
+                pool.idle[call.frontend].append((sock, time.monotonic()))
             else:
-                connection.close()
+                sock.close()
             if self.is_closed:
                 pool.close()
 

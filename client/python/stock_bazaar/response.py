@@ -29,7 +29,15 @@ class ResponseInfo:
 
 
 class _Result(dict[str, Any]):
+    # A `__dict__` for each item of a long list or batch would keep the garbage collector busy.
+    __slots__ = ("info",)
     info: ResponseInfo
+
+    def __getstate__(self) -> dict[str, ResponseInfo]:
+        return {"info": self.info}
+
+    def __setstate__(self, state: dict[str, ResponseInfo]) -> None:
+        self.info = state["info"]
 
 
 def with_info(data: Any, info: ResponseInfo) -> Any:

@@ -10,6 +10,7 @@ import itertools
 import json
 import logging
 import os
+import pickle
 import signal
 import socket
 import ssl
@@ -117,11 +118,12 @@ def a_request_arrives_as_it_was_written(client):
     bazaar = client(server.url + "/a b/", token="secret", token_over_http=True)
     for _ in range(2):
         [position] = bazaar.list_positions("a/../b %2F", after="A+B &=")
-    assert response_info(position).cluster_id == "c"
+    assert response_info(pickle.loads(pickle.dumps(position, 0))).cluster_id == "c"
     request = server.requests[1]
     assert request.line == "GET /a%20b/accounts/a%2F..%2Fb%20%252F?after=A%2BB+%26%3D&limit=1000 HTTP/1.1"
     assert request.headers["Host"] == f"shop.test:{server.port}" and "Cookie" not in request.headers
     assert request.headers["Authorization"] == "Bearer secret"
+    failure(ValueError, "format code", bazaar.get_order, "1 HTTP/1.1\r\n")
     for value in ["secret\r\nX-Other: 1", "secret\r\n folded", "secreté"]:
         failure(BazaarError, "invalid characters", buy, bazaar, cluster_id=value)
     for url in ["http://a..b", "http://a b", "http://a:65536", "ftp://a", "a:80", "http://a?b", "http://:secret@a", 1]:
