@@ -305,6 +305,22 @@ fn a_disk_that_is_mounted_after_the_installation_must_have_the_data_and_is_requi
 
 #[test]
 #[cfg_attr(not(feature = "root"), ignore = "needs root")]
+fn a_bind_mount_from_the_root_file_system_does_not_pass_for_the_data_disk() -> Result<()> {
+    as_operator(
+        r#"data=/var/lib/bazaar/catalog; mkdir -p $data
+        for disk in first replacement; do
+          mount -n -t tmpfs $disk $data
+          "$UNITS"/check-disk catalog
+          umount -n $data
+        done
+        mount -n -o bind,ro / $data
+        exits 1 "$UNITS"/check-disk catalog 2>said
+        grep -F "not mounted; unmount the bind mount $data" said"#,
+    )
+}
+
+#[test]
+#[cfg_attr(not(feature = "root"), ignore = "needs root")]
 fn a_restore_needs_consent_can_be_undone_and_survives_lost_machines() -> Result<()> {
     let [install, shell, .., restore, daily, missed, undo, survivor] = guide()?;
     let [daily, missed, undo, survivor] = [daily, missed, undo, survivor].map(twice);
