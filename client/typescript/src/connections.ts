@@ -1,11 +1,10 @@
 // Connections to the frontends, by the same rules as the `bazaar` CLI.
 
 import { BlockList, isIP } from "node:net";
-import { Agent, ProxyAgent, type Dispatcher } from "undici";
 
-/** A frontend itself retries for 10 seconds, and a stream sends something every 2. */
-const SILENCE_MS_MAX = 15_000;
-const CONNECT_MS_MAX = 2_000;
+import { sender, type Send } from "./http.js";
+import { hostOf } from "./sockets.js";
+
 const CALLS_IN_FLIGHT_MAX = 64;
 
 /** Limits the calls in flight. Each has a connection, so without a limit they could exhaust file descriptors. */
@@ -42,9 +41,7 @@ export class Slots {
 
 export class Frontend {
   readonly url: string;
-  readonly calls: Dispatcher;
-  /** Streams have their own connections, so they block no call. */
-  readonly streams: Dispatcher;
+  readonly send: Send;
   /** Whether requests could be read on the network: they have no TLS, and leave this machine. */
   readonly isExposed: boolean;
   hasResponded = false;
@@ -60,28 +57,20 @@ export class Frontend {
     this.url = parsed.href.replace(/\/+$/, "");
     // The parser has normalized addresses.
     this.isExposed = parsed.protocol === "http:" && !/^(localhost|127(\.\d+){3}|\[::1])$/.test(parsed.hostname);
-    const connect = { ca, timeout: CONNECT_MS_MAX, autoSelectFamily: true };
-    const timeouts = { headersTimeout: SILENCE_MS_MAX, bodyTimeout: SILENCE_MS_MAX };
-    const uri = proxyFor(parsed);
-    const dispatcher = (connections?: number) =>
-      uri
-        ? new ProxyAgent({ ...timeouts, connections, uri, requestTls: connect })
-        : new Agent({ ...timeouts, connections, connect });
-    // undici frees a connection a moment after its call has ended. Without this limit, the next call would open another.
-    this.calls = dispatcher(CALLS_IN_FLIGHT_MAX);
-    this.streams = dispatcher();
+    this.send = sender(parsed, ca, proxyFor(parsed));
   }
 }
 
 /** Only requests with TLS use a proxy, and never those for this machine. */
-function proxyFor({ protocol, hostname }: URL) {
+function proxyFor(frontend: URL) {
   const proxy = process.env.HTTPS_PROXY || process.env.https_proxy;
   const direct = process.env.NO_PROXY || process.env.no_proxy || "";
   const patterns = ["localhost", "127.0.0.0/8", "::1", ...direct.toLowerCase().split(/[ ,]+/).filter(Boolean)];
-  const host = hostname.replace(/^\[|\]$/g, "");
-  if (!proxy || protocol !== "https:" || patterns.some((pattern) => matches(host, pattern))) return undefined;
+  const host = hostOf(frontend);
+  if (!proxy || frontend.protocol !== "https:" || patterns.some((pattern) => matches(host, pattern))) return undefined;
   const url = proxy.includes("://") ? proxy : `http://${proxy}`;
-  if (URL.canParse(url)) return url;
+  if (!/^https?:/i.test(url)) throw new TypeError("HTTPS_PROXY must start with http:// or https://");
+  if (URL.canParse(url)) return new URL(url);
   throw new TypeError("HTTPS_PROXY is not a URL; special characters in its password must be percent-encoded");
 }
 

@@ -13,6 +13,9 @@ export * from "./errors.js";
 export { responseInfo, type ResponseInfo } from "./response.js";
 export type * from "./types.js";
 
+/** The largest page that the service sends. */
+const PAGE_ITEMS_MAX = 1_000;
+
 export interface Settings {
   /** The frontends. */
   urls: string[];
@@ -48,7 +51,7 @@ export interface AllOptions<Cursor> {
   after?: Cursor | undefined;
   before?: number;
   order?: "asc" | "desc";
-  /** Page size. A list always continues through all pages. */
+  /** Page size, by default 1,000. A list always continues through all pages. */
   pageSize?: number;
   /** The name of a stock. */
   name?: string;
@@ -169,8 +172,8 @@ export class Bazaar {
   }
 
   /** Like `streamEvents`. Orders have their own cursors. */
-  async *streamOrders(options?: StreamOptions): AsyncGenerator<{ cursor: string; order: types.Order }> {
-    for await (const { cursor, item } of this.#stream("/orders/stream", options)) yield { cursor, order: item };
+  streamOrders(options?: StreamOptions): AsyncGenerator<{ cursor: string; order: types.Order }> {
+    return this.#stream("/orders/stream", options, (cursor, order) => ({ cursor, order }));
   }
 
   // Baskets and accounts
@@ -239,8 +242,8 @@ export class Bazaar {
    * The default `"0"` is the beginning, and `"now"` is the moment at which you start to iterate. Once the stream has
    * connected, it waits through any outage. It throws when `signal` aborts, and `FeedReset` if the cluster was restored.
    */
-  async *streamEvents(options?: StreamOptions): AsyncGenerator<{ cursor: string; event: types.Event }> {
-    for await (const { cursor, item } of this.#stream("/events/stream", options)) yield { cursor, event: item };
+  streamEvents(options?: StreamOptions): AsyncGenerator<{ cursor: string; event: types.Event }> {
+    return this.#stream("/events/stream", options, (cursor, event) => ({ cursor, event }));
   }
 
   // The service
@@ -285,20 +288,28 @@ export class Bazaar {
   async *#items(path: string, options?: AnyOptions, ...names: Name[]) {
     const wanted = request(path, options, "after", "pageSize", ...names);
     const cursor = options?.order === "desc" ? "before" : "after";
-    wanted.query.limit ??= 100;
+    wanted.query.limit ??= PAGE_ITEMS_MAX;
     do {
       const { body, info } = await this.#transport.send(wanted);
-      yield* withInfo(body.data.positions ?? body.data, info);
+      for (const item of body.data.positions ?? body.data) {
+        wanted.signal?.throwIfAborted();
+        yield withInfo(item, info);
+      }
       // After a restore, the next page must fail, and not continue in another history.
       wanted.headers["X-Cluster-Id"] = info.clusterId;
       wanted.query[cursor] = body[`next_${cursor}`] ?? undefined;
     } while (wanted.query[cursor] !== undefined);
   }
 
-  #stream(path: string, options?: StreamOptions) {
+  async *#stream<T>(path: string, options: StreamOptions | undefined, entry: (cursor: string, item: any) => T) {
     const wanted = request(path, options, "after", "account", "clusterId");
     wanted.query.after = options?.after === "now" ? undefined : (options?.after ?? "0");
-    return this.#transport.stream({ ...wanted, accept: "text/event-stream" });
+    for await (const items of this.#transport.stream({ ...wanted, accept: "text/event-stream" })) {
+      for (const { cursor, item } of items) {
+        wanted.signal?.throwIfAborted();
+        yield entry(cursor, item);
+      }
+    }
   }
 }
 

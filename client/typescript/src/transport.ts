@@ -2,12 +2,14 @@
 
 import { randomUUID } from "node:crypto";
 import { setTimeout as sleep } from "node:timers/promises";
-import { request as open } from "undici";
 
 import { Slots, type Frontend } from "./connections.js";
 import { BazaarError, FeedReset, Rejected, UnknownOutcome } from "./errors.js";
+import { textOf } from "./http.js";
 import { decode } from "./json.js";
-import { infoOf } from "./response.js";
+import { infoOf, type ResponseInfo } from "./response.js";
+import { MessageReader, type Message } from "./server-sent-events.js";
+import { NotConnected, ProxyRefusal } from "./sockets.js";
 import type { ApiError } from "./types.js";
 
 const PAUSE_MS_MIN = 50;
@@ -15,7 +17,6 @@ const PAUSE_MS_MAX = 1_000;
 const TEMPORARY_STATUSES = [408, 429, 502, 503, 504];
 /** TLS handshake error codes. */
 const UNTRUSTED = /CERT|^UNABLE_TO_|^INVALID_(CA|PURPOSE)|^ERR_SSL_.*(VERSION|PACKET_LENGTH|HANDSHAKE)/;
-const NOT_CONNECTED = ["ECONNREFUSED", "ENOTFOUND", "EAI_AGAIN", "UND_ERR_CONNECT_TIMEOUT"];
 
 type Fields = Record<string, string | number | undefined>;
 
@@ -28,6 +29,11 @@ export interface Request {
   key?: string;
   body?: string;
   accept?: string;
+}
+
+interface StreamItem {
+  cursor: string;
+  item: any;
 }
 
 /** A failed attempt. */
@@ -63,7 +69,7 @@ export class Transport {
       for (;;) {
         try {
           const { statusCode, body, info } = await call.attempt();
-          const text = await body.text();
+          const text = await textOf(body);
           return { body: statusCode === 200 && !request.accept ? decode(text) : undefined, info };
         } catch (error) {
           await call.retryOrThrow(error);
@@ -74,18 +80,21 @@ export class Transport {
     }
   }
 
+  /** Yields the items in the groups in which they arrive, because each step of an async generator is expensive. */
   async *stream(request: Request) {
     const call = new Call(this, request);
     for (;;) {
       try {
         const { body, info } = await call.attempt();
-        for await (const { id, event, data } of serverSentEvents(body)) {
-          request.signal?.throwIfAborted();
-          call.noteStreamWorks(event !== "start");
-          if (!id) continue;
-          if (event === "reset") throw new FeedReset(id, info);
-          if (event !== "start") yield { cursor: id, item: decodeEvent(data) };
-          request.query.after = id;
+        const reader = new MessageReader();
+        for await (const chunk of body) {
+          const items: StreamItem[] = [];
+          try {
+            reader.read(chunk).forEach((message) => call.receive(message, info, items));
+          } finally {
+            // The items before an error come first.
+            yield items;
+          }
         }
         throw new Failure("the stream ended", "time", false);
       } catch (error) {
@@ -119,33 +128,37 @@ class Call {
     this.#frontend = this.transport.preferred;
   }
 
-  /** The settings are right, so from now on the stream waits through any outage. */
-  noteStreamWorks(hasNews: boolean) {
+  /** Adds the item of a stream's message to `items`, if it has one, and moves the cursor of the next attempt. */
+  receive({ id, event, data }: Message, info: ResponseInfo, items: StreamItem[]) {
+    // The settings are right, so from now on the stream waits through any outage.
     this.#retryUntil = Infinity;
-    this.#failures.clear();
-    if (hasNews) this.#pause = PAUSE_MS_MIN;
+    if (this.#failures.size > 0) this.#failures.clear();
+    if (event !== "start") this.#pause = PAUSE_MS_MIN;
+    if (!id) return;
+    if (event === "reset") throw new FeedReset(id, info);
+    if (event !== "start") items.push({ cursor: id, item: decodeEvent(data) });
+    this.request.query.after = id;
   }
 
   /** Returns a successful response, before its body has arrived. */
   async attempt() {
-    const { path, query, headers, signal, key, body, accept = "application/json" } = this.request;
+    const { path, query, headers, signal, body, accept = "application/json" } = this.request;
     const frontend = this.#frontend;
-    const opening = open(`${frontend.url}${path}?${new URLSearchParams(given(query))}`, {
-      method: key ? "POST" : "GET",
+    const search = String(new URLSearchParams(given(query)));
+    const response = await frontend.send({
+      path: search ? `${path}?${search}` : path,
       headers: given({ ...headers, Authorization: this.transport.authorization, "X-Request-Id": this.#id }),
-      dispatcher: accept === "text/event-stream" ? frontend.streams : frontend.calls,
       body,
       signal,
     });
-    const response = await untilAborted(opening, signal);
     frontend.hasResponded = true;
-    const { statusCode } = response;
+    const { statusCode = 0 } = response;
     const info = infoOf(this.#id, given(response.headers));
     if (statusCode !== 304 && !(statusCode === 200 && info.headers["content-type"]?.startsWith(accept))) {
-      throw responseFailure(statusCode, await response.body.text(), info.headers);
+      throw responseFailure(statusCode, await textOf(response), info.headers);
     }
     this.transport.preferred = frontend;
-    return { statusCode, body: response.body, info };
+    return { statusCode, body: response, info };
   }
 
   /** Chooses the frontend for the next attempt and waits, or ends the call with its error. */
@@ -191,16 +204,6 @@ class Call {
   }
 }
 
-/** undici notices a signal only once it has a connection. */
-function untilAborted<T>(work: Promise<T>, signal?: AbortSignal) {
-  return new Promise<T>((resolve, reject) => {
-    const abort = () => reject(signal?.reason);
-    if (signal?.aborted) abort();
-    signal?.addEventListener("abort", abort);
-    work.then(resolve, reject).finally(() => signal?.removeEventListener("abort", abort));
-  });
-}
-
 function responseFailure(status: number, text: string, headers: Record<string, string>) {
   const isTemporary = TEMPORARY_STATUSES.includes(status);
   const isRefusal = status >= 300 && status < 500;
@@ -217,15 +220,19 @@ function responseFailure(status: number, text: string, headers: Record<string, s
 }
 
 function connectionFailure(error: unknown, frontend: Frontend) {
-  const { code = "", message = "" } = Object(error) as NodeJS.ErrnoException;
-  const reason = message.trim() || code;
-  if (code === "UND_ERR_INVALID_ARG") return new Failure(reason, "nothing", false);
-  if (message.startsWith("Proxy response (4")) return new Failure(reason, "another frontend", false);
+  const wasConnected = !(error instanceof NotConnected);
+  const cause = wasConnected ? error : error.cause;
+  const { code = "" } = Object(cause) as NodeJS.ErrnoException;
+  // Node.js calls this "aborted", as if the caller had done it.
+  const wasClosed = wasConnected && code === "ECONNRESET";
+  const reason = wasClosed ? "the connection was closed" : Object(error).message?.trim() || code;
+  if (code === "ERR_INVALID_CHAR") return new Failure(reason, "nothing", false);
+  if (cause instanceof ProxyRefusal) return new Failure(reason, "another frontend", false);
   if (UNTRUSTED.test(code)) return new Failure(`${reason}; check the URL and the CA`, "another frontend", false);
   // A name that has worked can vanish for a moment, for example while its container restarts.
   if (code === "ENOTFOUND" && !frontend.hasResponded)
     return new Failure(`${reason}; check the URL`, "another frontend", false);
-  return new Failure(reason, "time", !NOT_CONNECTED.includes(code));
+  return new Failure(reason, "time", wasConnected);
 }
 
 function decodeEvent(text: string) {
@@ -236,20 +243,8 @@ function decodeEvent(text: string) {
   }
 }
 
-function given(fields: object): Record<string, string> {
-  const entries = Object.entries(fields).filter(([, value]) => value !== undefined);
-  return Object.fromEntries(entries.map(([name, value]) => [name, String(value)]));
-}
-
-/** Only an empty line ends an event, so a broken connection cannot yield half of one. */
-async function* serverSentEvents(chunks: AsyncIterable<Uint8Array>): AsyncGenerator<Record<string, string>> {
-  const decoder = new TextDecoder();
-  let rest = "";
-  for await (const chunk of chunks) {
-    const events = (rest + decoder.decode(chunk, { stream: true })).split("\n\n");
-    rest = events.pop()!;
-    for (const event of events) {
-      yield Object.fromEntries(event.split("\n").map((line) => /^([^:]*):? ?(.*)/s.exec(line)!.slice(1)));
-    }
-  }
+function given(fields: Record<string, unknown>) {
+  const texts: Record<string, string> = {};
+  for (const name of Object.keys(fields)) if (fields[name] !== undefined) texts[name] = String(fields[name]);
+  return texts;
 }

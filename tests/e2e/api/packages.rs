@@ -114,6 +114,17 @@ async fn the_typescript_package_survives_the_death_of_the_leader_and_of_frontend
     use_package("typescript", "buy.ts", &install, run).await
 }
 
+/// The cluster is not started. It supplies a directory and the certificates for the mock servers.
+#[tokio::test]
+#[cfg_attr(not(feature = "npm"), ignore = "needs npm")]
+async fn the_typescript_package_keeps_numbers_exact_and_connects_on_bad_networks() -> Result<()> {
+    let mut cluster = Cluster::prepare("")?;
+    cluster.enable_tls_and_tokens()?;
+    let install = format!(r#"cp "$project"/client/typescript/tests/{{mocks,*.test}}.ts .; {INSTALL_TYPESCRIPT}"#);
+    wait_installed(shell(&cluster, "install", &install)?).await?;
+    wait_success(shell(&cluster, "mocked", "exec node --test ./*.test.js")?).await.map(drop)
+}
+
 #[tokio::test]
 #[cfg_attr(not(all(feature = "python", feature = "npm")), ignore = "needs Python and npm")]
 async fn the_types_of_the_packages_match_the_description() -> Result<()> {
