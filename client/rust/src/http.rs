@@ -39,16 +39,22 @@ impl BufferedResponse {
 /// The timeout resets after each body chunk, so a long response can complete on a slow network as long as bytes keep
 /// arriving.
 pub async fn send(request: RequestBuilder) -> Result<BufferedResponse, Failure> {
+    let mut body = Vec::new();
+    let headers = send_to(request, |chunk| body.extend_from_slice(chunk)).await?;
+    Ok(BufferedResponse { headers, body })
+}
+
+/// Like [`send`], but passes each chunk of the body to `take`. Returns the headers.
+pub async fn send_to(request: RequestBuilder, mut take: impl FnMut(&[u8])) -> Result<HeaderMap, Failure> {
     let (client, request) = request.build_split();
     let mut request = request?;
     let limit = request.timeout_mut().take().unwrap_or(READ_TIMEOUT);
     let head = async { successful(client.execute(request).await?).await };
     let mut response = timeout(limit, head).await.map_err(|_| Failure::Timeout)??;
-    let mut body = Vec::new();
     while let Some(chunk) = timeout(limit, response.chunk()).await.map_err(|_| Failure::Timeout)?? {
-        body.extend_from_slice(&chunk);
+        take(&chunk);
     }
-    Ok(BufferedResponse { headers: response.headers().clone(), body })
+    Ok(std::mem::take(response.headers_mut()))
 }
 
 /// Passes a successful response through and converts any other to an error.

@@ -17,7 +17,7 @@ use crate::{
     client::{Bazaar, Reply, new_request_id},
     error::{Error, Failure},
     feed::{Feed, Start},
-    http::{parameter, send, with_query},
+    http::{BufferedResponse, parameter, send, with_query},
     pages::Pages,
     types::*,
 };
@@ -42,7 +42,11 @@ impl Bazaar {
 
     /// Reads all stocks in one response, as a consistent snapshot.
     pub async fn get_stocks(&self) -> Result<Reply<Vec<Stock>>, Error> {
-        self.get(&with_query("/stocks", [self.consistency()])).await
+        /// Not generic, so it is optimized with this crate, even for a program that is not.
+        fn parse(response: BufferedResponse) -> Result<Reply<Vec<Stock>>, Failure> {
+            Reply::of(&response)
+        }
+        self.read(&with_query("/stocks", [self.consistency()]), parse).await
     }
 
     /// Lists the stocks whose names start with `prefix` and follow `after`, by name. Each page is its own snapshot.

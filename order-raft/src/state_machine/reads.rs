@@ -147,13 +147,27 @@ impl ReplicatedState {
     /// caller must have called `flush_db`, or the newest returns could be missing.
     fn with_returns(&self, records: impl IntoIterator<Item = Order>) -> Result<(Vec<ReadOrder>, u64), Fault> {
         let db = self.current_db();
-        let mut orders = Vec::new();
-        for record in records {
-            let returned = match record.side {
-                Side::Buy => db.row(&rows::numbered(rows::RETURNED, record.number))?.unwrap_or(0),
-                Side::Sell => 0,
-            };
-            orders.push(ReadOrder { record, returned });
+        let mut orders: Vec<_> = records.into_iter().map(|record| ReadOrder { record, returned: 0 }).collect();
+        // The orders are sorted by number, in either direction.
+        let ends = orders.first().zip(orders.last()).map(|(first, last)| (first.number, last.number));
+        match ends {
+            // Few orders have returns, so one scan costs far less than a lookup for each of many consecutive orders.
+            Some((first, last)) if orders.len() > 1 && first.abs_diff(last) == orders.len() as u64 - 1 => {
+                let start = rows::numbered(rows::RETURNED, first.min(last));
+                for row in db.rows(&[rows::RETURNED], IteratorMode::From(&start, Direction::Forward)) {
+                    let (key, returned) = row?;
+                    let number = key.last_chunk().map_or(u64::MAX, |number| u64::from_be_bytes(*number));
+                    if number > first.max(last) {
+                        break;
+                    }
+                    orders[number.abs_diff(first) as usize].returned = returned;
+                }
+            }
+            _ => {
+                for order in orders.iter_mut().filter(|order| order.side == Side::Buy) {
+                    order.returned = db.row(&rows::numbered(rows::RETURNED, order.number))?.unwrap_or(0);
+                }
+            }
         }
         // The count of returned units does not say which log entry changed it last. So an order with returns needs the
         // newest applied log index. Any other order needs only the index of its own entry.

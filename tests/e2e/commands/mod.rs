@@ -3,6 +3,7 @@
 mod backup;
 mod baskets;
 mod cluster_table;
+mod exports;
 mod follow;
 mod guides;
 mod hints;

@@ -9,8 +9,9 @@ use std::{
 use bazaar_harness::project;
 use regex::Regex;
 
-const CRATES: [&str; 9] = [
+const CRATES: [&str; 10] = [
     "catalog",
+    "client/bulk",
     "client/cli",
     "client/load",
     "client/rust",

@@ -5,9 +5,8 @@
 use std::{ops::Deref, sync::Arc, time::Duration};
 
 use anyhow::{Result, bail};
-use bazaar_protocol::{ClusterId, api::OrderView, limits::PAGE_ORDERS_MAX};
+use bazaar_protocol::{ClusterId, api::OrderView};
 use bazaar_runtime::{Caller, dns};
-use bazaar_shop::{AccountId, StockName};
 use futures::FutureExt;
 use reqwest::{RequestBuilder, Url};
 use serde::Serialize;
@@ -115,8 +114,7 @@ impl Frontend {
 
     /// The number of the newest order that this client sees, or 0 if there is none.
     pub async fn newest_order(&self) -> Result<u64, Failure> {
-        // Ask for one order of any stock and any account. Without a lower bound, that is the newest order.
-        Ok(find_orders(self, None, None, None, 1).await?.first().map_or(0, |order| order.number))
+        Ok(newest_order(self).await?.map_or(0, |order| order.number))
     }
 
     /// Asks the frontend for its cluster id. Returns `None` if the request fails or the cluster has no leader.
@@ -142,30 +140,9 @@ pub(super) fn client(caller: &Caller, urls: &[String]) -> Result<Bazaar> {
     Ok(client.map_err(|error| CliError::new(Exit::Usage, error.to_string()))?.retry_for(Duration::ZERO))
 }
 
-/// Finds up to `limit` orders, optionally only those of one stock or account, and returns them sorted by number.
-/// With `after`, these are the first orders after that number. Without it, they are the newest.
-pub async fn find_orders(
-    bazaar: &Bazaar,
-    name: Option<StockName>,
-    account: Option<AccountId>,
-    after: Option<u64>,
-    limit: usize,
-) -> Result<Vec<OrderView>, Failure> {
-    let mut pages =
-        bazaar.list_orders(&OrderFilter { name, account, after, before: None, newest_first: after.is_none() });
-    let mut found = Vec::new();
-    let mut size = limit;
-    while found.len() < limit
-        && let Some(page) = pages.next_page(size).await?
-    {
-        found.extend(page);
-        // A short page means the frontend filtered out some orders. Switch to the maximum page size to save round
-        // trips.
-        size = PAGE_ORDERS_MAX;
-    }
-    found.truncate(limit);
-    found.sort_by_key(|order| order.number);
-    Ok(found)
+/// The newest order that this client sees.
+pub async fn newest_order(bazaar: &Bazaar) -> Result<Option<OrderView>, Failure> {
+    Ok(bazaar.list_orders(&OrderFilter { newest_first: true, ..OrderFilter::default() }).take(1).await?.pop())
 }
 
 /// Whether a string is a valid `http://` or `https://` URL.
@@ -173,12 +150,22 @@ pub fn is_http(url: &str) -> bool {
     Url::parse(url).is_ok_and(|parsed| matches!(parsed.scheme(), "http" | "https") && parsed.has_host())
 }
 
-/// Sends a request and reads the whole response. Resolving a new host name does not count towards the timeout.
+/// Sends a request and reads the whole response.
 pub(super) async fn send(request: RequestBuilder) -> Result<BufferedResponse, Failure> {
+    http::send(resolved(request).await?).await
+}
+
+/// Sends a request, and passes each chunk of the response to `take`.
+pub(crate) async fn download(request: RequestBuilder, take: impl FnMut(&[u8])) -> Result<(), Failure> {
+    http::send_to(resolved(request).await?, take).await.map(drop)
+}
+
+/// Resolves the host name of a request in advance, so that this does not count towards its timeout.
+async fn resolved(request: RequestBuilder) -> Result<RequestBuilder, Failure> {
     let (client, request) = request.build_split();
     let request = request?;
     dns::prefetch(request.url()).await;
-    http::send(RequestBuilder::from_parts(client, request)).await
+    Ok(RequestBuilder::from_parts(client, request))
 }
 
 /// Converts a failed frontend request into a command error with a hint and the matching exit code.

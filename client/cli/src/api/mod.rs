@@ -6,6 +6,7 @@
 //! - [`access`] finds the certificates and the token. [`operator`] reads the token of the operator's bundle.
 //! - [`frontend`] configures the library with them. Start reading there.
 //! - [`admin`] has the clients for the replicas and the catalog, which operators use. [`health`] finds the leader.
+//! - [`pages`] reads a long list ahead.
 //! - [`election`] reports what followed a fault, and [`catch_up`] what followed a rejoin.
 //! - `explain` turns a failure into a message that says what to do next.
 //!
@@ -21,6 +22,7 @@ mod explain;
 pub mod frontend;
 pub mod health;
 pub mod operator;
+pub mod pages;
 
 use std::time::Duration;
 

@@ -14,7 +14,7 @@ pub mod manual;
 
 use std::{io, path::Path, process::ExitCode};
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, bail};
 use bazaar_runtime::process::output;
 use bazaar_shop::{AccountId, Side};
 use clap::{CommandFactory, Parser, Subcommand};
@@ -33,7 +33,7 @@ use crate::{
     local_cluster::local_credentials,
     output::{
         COLUMNS,
-        exit::{Exit, flags_to_check},
+        exit::{CliError, Exit, flags_to_check},
         terminal::{self, Format},
         wrapped,
     },
@@ -197,6 +197,17 @@ impl Command {
         }
     }
 
+    /// Whether the command prints a list, which can be CSV.
+    fn is_list(&self) -> bool {
+        match self {
+            Self::Orders(_) | Self::Account { .. } => true,
+            Self::Stocks(args) => args.is_list(),
+            Self::Basket(args) => args.is_list(),
+            Self::Log(args) => args.data.is_none(),
+            _ => false,
+        }
+    }
+
     /// Whether the command can create orders given only a frontend URL. Such a command must not guess the URL.
     fn trades(&self) -> bool {
         matches!(
@@ -291,6 +302,10 @@ fn report(format: Format, result: Result<()>) -> Exit {
 /// Runs the command. If it fails and lacks the credentials of a local cluster that was started with `--secure`, this
 /// also prints how to load them.
 async fn run(context: &Context, command: Command) -> Result<()> {
+    if context.printer.format == Format::Csv && !command.is_list() {
+        let lists = "'orders', 'stocks list', 'account', 'basket holds' and the 'log' of a running replica";
+        bail!(CliError::new(Exit::Usage, format!("only {lists} print CSV; use --output table or --output json")));
+    }
     if command.trades() {
         context.must_name_cluster()?;
     }
@@ -300,16 +315,15 @@ async fn run(context: &Context, command: Command) -> Result<()> {
     let result = dispatch(context.clone(), command).await;
     // An error that still contains the failed request has not been explained, so it mentions no flags.
     let request = result.as_ref().err().and_then(|error| error.chain().find_map(|cause| cause.downcast_ref()));
-    if let Some(flags) = request.and_then(flags_to_check).filter(|_| context.printer.format == Format::Table) {
-        terminal::print_note(flags);
+    if let Some(flags) = request.and_then(flags_to_check) {
+        context.printer.note(flags);
     }
     if result.is_err()
         && lacks_tls
-        && context.printer.format == Format::Table
         && let Some(credentials) = local_credentials(context)
     {
         let load = credentials.load_command();
-        terminal::print_note(&format!("this cluster was started with --secure; load its credentials with: {load}"));
+        context.printer.note(&format!("this cluster was started with --secure; load its credentials with: {load}"));
     }
     result
 }

@@ -7,6 +7,7 @@
 //! # How the parts work together
 //!
 //! - This file has the printer, and helpers for tables and for the files that commands write.
+//! - [`list`] prints a list while the command reads it, so it is not a [`Report`]. Only lists can be CSV.
 //! - [`terminal`] writes notes, errors and progress to stderr. It also asks questions and handles Ctrl-C.
 //! - [`exit`] says why a request failed, and which exit code an error gets.
 //! - [`hint`] builds the commands that messages recommend, with the flags that select the user's cluster.
@@ -31,6 +32,7 @@
 pub mod chart;
 pub mod exit;
 pub mod hint;
+pub mod list;
 pub mod terminal;
 pub mod verdicts;
 
@@ -79,35 +81,39 @@ impl Printer {
 
     /// Prints what the command is waiting for.
     pub fn note_wait(&self, what: &str) {
-        // Print no note with JSON output, because a script may then parse stderr as JSON.
-        if self.format == Format::Table {
-            terminal::print_note(&format!("waiting for {what}"));
+        self.note(&format!("waiting for {what}"));
+    }
+
+    /// Prints a note on stderr, except with JSON output, because a script may then parse stderr as JSON.
+    pub fn note(&self, text: &str) {
+        if self.format != Format::Json {
+            terminal::print_note(text);
         }
     }
 
     /// Formats one result of a stream as a single line: `json` for JSON output, and the result of `text` otherwise.
     pub fn line(&self, json: &impl Serialize, text: impl FnOnce() -> String) -> String {
         match self.format {
-            Format::Table => text(),
+            Format::Table | Format::Csv => text(),
             Format::Json => serde_json::to_string(json).expect("a line has text keys and finite numbers"),
         }
     }
 
-    /// Prints text that precedes a report. With JSON output, the text goes to stderr, so that stdout contains only the
-    /// report.
+    /// Prints text that accompanies a result. With JSON or CSV output, the text goes to stderr, so that stdout contains
+    /// only the result.
     pub fn narrate(&self, text: &str) {
         match self.format {
             Format::Table => {
                 terminal::print_line(text);
             }
-            Format::Json => terminal::print_note(text),
+            Format::Json | Format::Csv => terminal::print_note(text),
         }
     }
 
     /// Prints a report on stdout. If that fails, the error is reported when the process exits.
     pub fn print(&self, report: &impl Report) {
         match self.format {
-            Format::Table => terminal::print_line(report.to_text(self.colour)),
+            Format::Table | Format::Csv => terminal::print_line(report.to_text(self.colour)),
             Format::Json => terminal::print_line(json(report)),
         };
     }

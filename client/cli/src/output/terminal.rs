@@ -31,6 +31,8 @@ pub enum Format {
     Table,
     /// JSON.
     Json,
+    /// CSV, only for lists.
+    Csv,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -60,7 +62,7 @@ impl Colour {
 /// Writes an error to stderr, in one line.
 pub fn print_error(format: Format, error: &anyhow::Error) {
     match format {
-        Format::Table => bazaar_runtime::process::output::print_error(error),
+        Format::Table | Format::Csv => bazaar_runtime::process::output::print_error(error),
         Format::Json => print_json_error(Exit::of(error), error.downcast_ref(), &format!("{error:#}")),
     }
 }
@@ -127,6 +129,13 @@ pub fn live_line(format: Format) -> ProgressBar {
     line.set_style(ProgressStyle::with_template("{spinner} {msg}").expect("the template is a constant"));
     line.enable_steady_tick(TICK);
     line
+}
+
+/// Creates a line for the progress of a long job, which appears with its first message. It is hidden only if stderr is not
+/// a terminal, where no script parses it.
+pub fn progress_line() -> ProgressBar {
+    let style = ProgressStyle::with_template("{msg} [{elapsed}]").expect("the template is a constant");
+    ProgressBar::no_length().with_style(style)
 }
 
 /// Chooses where progress is drawn: on stderr, unless the output is JSON. indicatif itself hides it if stderr is not

@@ -50,6 +50,8 @@ pub(crate) struct FakeState {
     pub(crate) lost: Option<u64>,
     /// This many requests for a list of orders get 502 from a proxy.
     pub(crate) failed_lists: u32,
+    /// So do the requests for the orders after this number.
+    pub(crate) lists_fail_after: Option<u64>,
     /// This many trades get 503 and are not applied.
     pub(crate) refused_trades: u32,
     /// This many trades are applied but get 504.
@@ -411,6 +413,9 @@ async fn orders(State(state): Shared, query: Parameters) -> Result<Json<Value>, 
     let mut state = state.lock();
     if state.failed_lists > 0 {
         state.failed_lists -= 1;
+        return Err(StatusCode::BAD_GATEWAY);
+    }
+    if state.lists_fail_after.is_some() && state.lists_fail_after == number(&query, "after") {
         return Err(StatusCode::BAD_GATEWAY);
     }
     let numbers = number(&query, "after").unwrap_or(0) + 1..number(&query, "before").unwrap_or(u64::MAX);

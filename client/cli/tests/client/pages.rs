@@ -50,6 +50,7 @@ async fn orders_are_listed_across_pages_from_both_ends() {
         fake.state().page_items_max = size;
         for (flags, expected) in [
             (format!("--limit {MANY}"), 3..=MANY + 2),
+            (format!("--limit {MANY} --stock BoarCo"), 3..=MANY + 2),
             (format!("--limit {MANY} --after 1"), 2..=MANY + 1),
             (format!("--limit {MANY} --after 5"), 6..=MANY + 2),
         ] {
@@ -161,7 +162,7 @@ async fn check_reads_the_orders_and_events_of_all_pages() {
         check(0, &format!("PASS order numbers have no gaps 1..{MANY} ")).await;
     }
     fake.state().orders[MANY - 1].key = "k1".parse().unwrap();
-    check(1, &format!("order {MANY} reuses the key k1 of an earlier order")).await;
+    check(1, &format!("order {MANY} reuses the key of order 1")).await;
     fake.state().stocks.values_mut().for_each(|stock| stock.trade_volume += 1);
     check(1, "replica 1: BoarCo").await;
 }

@@ -1,9 +1,6 @@
 //! Commands that run until they are interrupted.
 
-use std::{
-    process::{Output, Stdio},
-    time::Duration,
-};
+use std::process::{Output, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -14,19 +11,8 @@ use tokio::{
 
 use crate::{
     fake::{Fake, LOG_ENTRIES_MAX},
-    support::{bazaar, cluster_of_one, command, in_time, text},
+    support::{bazaar, cluster_of_one, command, in_time, text, until},
 };
-
-const PAUSE: Duration = Duration::from_millis(10);
-
-async fn until(mut is_true: impl FnMut() -> bool) {
-    in_time(async {
-        while !is_true() {
-            tokio::time::sleep(PAUSE).await;
-        }
-    })
-    .await;
-}
 
 /// A running command and its output.
 struct Running {
@@ -81,7 +67,7 @@ async fn followed_orders_are_complete_and_in_order_after_disconnects() {
     let output = running.interrupt().await;
     assert_eq!(output.status.code(), Some(0));
     assert!(text(&output.stderr).contains("disconnected after order 5"), "{}", text(&output.stderr));
-    assert_eq!(fake.state().streams[..2], [2, 5], "it resumes after the last order");
+    assert_eq!(fake.state().streams[1..3], [2, 5], "it resumes after the last order");
 }
 
 #[tokio::test]

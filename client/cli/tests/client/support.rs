@@ -14,6 +14,7 @@ use crate::fake::Fake;
 
 /// Generous, so that only a bug causes a timeout.
 const TIMEOUT: Duration = Duration::from_secs(120);
+const PAUSE: Duration = Duration::from_millis(10);
 
 /// The binary, isolated from the user's environment variables.
 pub(crate) fn command(fake: &Fake, args: &[&str]) -> tokio::process::Command {
@@ -28,6 +29,15 @@ pub(crate) fn command(fake: &Fake, args: &[&str]) -> tokio::process::Command {
 
 pub(crate) async fn in_time<T>(awaited: impl Future<Output = T>) -> T {
     tokio::time::timeout(TIMEOUT, awaited).await.expect("timeout")
+}
+
+pub(crate) async fn until(mut is_true: impl FnMut() -> bool) {
+    in_time(async {
+        while !is_true() {
+            tokio::time::sleep(PAUSE).await;
+        }
+    })
+    .await;
 }
 
 /// Runs the binary and returns its output.

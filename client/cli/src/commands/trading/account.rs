@@ -1,14 +1,11 @@
 //! `bazaar account`: shows what an account owns and has on hold.
 
 use anyhow::Result;
-use bazaar_protocol::api::baskets::{AccountView, PositionView};
 use bazaar_shop::AccountId;
+use serde_json::json;
 
-use crate::{
-    api::frontend::explained,
-    context::Context,
-    output::{Report, table},
-};
+use super::paged::{self, Ending};
+use crate::context::Context;
 
 pub const EXAMPLES: &str = "\
 Examples:
@@ -17,20 +14,12 @@ Examples:
 
 QUANTITY is what the account has bought, minus what it has sold or returned. HELD is what its open holds have reserved.";
 
-impl Report for AccountView {
-    fn to_text(&self, colour: bool) -> String {
-        let mut rows = table(&["NAME", "QUANTITY", "HELD"], colour);
-        for PositionView { name, quantity, held } in &self.positions {
-            rows.add_row([name.to_string(), quantity.to_string(), held.to_string()]);
-        }
-        if rows.is_empty() { format!("account {} has no positions", self.id) } else { rows.trim_fmt() }
-    }
-}
-
 /// Runs `bazaar account`.
 pub async fn run(context: &Context, id: &AccountId) -> Result<()> {
-    let account = context.wait_for(context.frontend.list_positions(id, None).all()).await;
-    let account = account.map(|positions| AccountView { id: id.clone(), positions });
-    context.printer.print(&account.map_err(|failure| explained(&context.frontend, &failure))?);
-    Ok(())
+    let ending = Ending {
+        if_empty: &format!("account {id} has no positions"),
+        fields: &|_| json!({"id": id}),
+        advice: &|_| "run the command again".into(),
+    };
+    paged::print(context, context.frontend.list_positions(id, None), None, ending).await
 }

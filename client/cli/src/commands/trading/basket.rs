@@ -24,7 +24,10 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use stock_bazaar::{Pages, new_key, types::BasketFilter};
 
-use super::change::{Change, Changed};
+use super::{
+    change::{Change, Changed},
+    paged::{self, Ending},
+};
 use crate::{
     api::frontend::explained,
     context::Context,
@@ -62,6 +65,13 @@ const LINE_FORM: &str = "expected 'buy|sell NAME QUANTITY[=PRICE][@LIMIT_PRICE]'
 pub struct BasketArgs {
     #[command(subcommand)]
     action: BasketCommand,
+}
+
+impl BasketArgs {
+    /// Whether the command prints a list, and changes nothing.
+    pub(crate) fn is_list(&self) -> bool {
+        matches!(self.action, BasketCommand::Holds(HoldsArgs { cancel: false, .. }))
+    }
 }
 
 #[derive(Debug, Subcommand)]
@@ -192,6 +202,9 @@ struct HoldsArgs {
     /// Maximum number of holds.
     #[arg(long, value_name = "HOLDS", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
     limit: u32,
+    /// Show all holds, however many there are.
+    #[arg(long, conflicts_with = "limit")]
+    all: bool,
 }
 
 /// Runs a subcommand of `bazaar basket`.
@@ -386,24 +399,17 @@ impl Report for BasketView {
     }
 }
 
-/// The report of `bazaar basket holds`.
-#[derive(Serialize)]
-struct HoldsReport {
-    holds: Vec<BasketView>,
-    /// The `--after` value for the next page, or `None` if the list is complete.
-    next_after: Option<u64>,
-}
-
 /// Runs `bazaar basket holds`: lists the open holds, or with `--cancel` cancels them.
 async fn holds(context: &Context, args: HoldsArgs) -> Result<()> {
     if args.cancel {
         return cancel_all(context, &args).await;
     }
-    let mut pages = list_holds(context, &args);
-    let holds = context.wait_for(pages.take(args.limit as usize)).await;
-    let holds = holds.map_err(|failure| explained(&context.frontend, &failure))?;
-    context.printer.print(&HoldsReport { holds, next_after: pages.cursor() });
-    Ok(())
+    let ending = Ending {
+        if_empty: "no open holds",
+        fields: &|next_after| json!({"next_after": next_after}),
+        advice: &|id| format!("continue with --after {id}"),
+    };
+    paged::print(context, list_holds(context, &args), (!args.all).then_some(args.limit.into()), ending).await
 }
 
 /// The open holds that match the filters in `args`.
@@ -445,25 +451,6 @@ async fn cancel_all(context: &Context, args: &HoldsArgs) -> Result<()> {
     }
     context.printer.print(&report);
     Ok(())
-}
-
-impl Report for HoldsReport {
-    fn to_text(&self, colour: bool) -> String {
-        if self.holds.is_empty() {
-            return "no open holds".into();
-        }
-        let mut rows = table(&["BASKET", "EXPIRES", "ACCOUNT", "TOTAL", "CONTENT", "REFERENCE"], colour);
-        for BasketView { id, expires, account, total, lines, reference, .. } in &self.holds {
-            let content = match &lines[..] {
-                [line] => format!("{} {}", line.quantity, line.name),
-                lines => counted(lines.len() as u64, "line"),
-            };
-            let account = or_dash(account.as_ref());
-            let reference = or_dash(reference.as_ref());
-            rows.add_row([id.to_string(), or_dash(*expires), account, total.to_string(), content, reference]);
-        }
-        rows.trim_fmt() + &self.next_after.map_or_else(String::new, |id| format!("\ncontinue with --after {id}"))
-    }
 }
 
 #[cfg(test)]

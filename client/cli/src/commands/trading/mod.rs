@@ -19,6 +19,7 @@ pub mod account;
 pub mod basket;
 pub(crate) mod change;
 pub mod orders;
+mod paged;
 pub mod query;
 pub mod stocks;
 pub mod trade;

@@ -7,7 +7,6 @@ use clap::Args;
 use serde::Serialize;
 use stock_bazaar::Reply;
 
-use super::stocks::stocks_table;
 use crate::{
     api::frontend::{CacheCounts, explained},
     context::Context,
@@ -15,6 +14,7 @@ use crate::{
     output::{
         Report,
         exit::{CliError, Failure},
+        list::table_of,
     },
 };
 
@@ -52,7 +52,7 @@ struct QueryReport {
 impl Report for QueryReport {
     fn to_text(&self, colour: bool) -> String {
         let note = if self.stale { "\nthese values may be stale" } else { "" };
-        let text = with_repeats(stocks_table([&self.stock], colour) + note, self.repeated.as_ref(), colour);
+        let text = with_repeats(table_of(&self.stock) + note, self.repeated.as_ref(), colour);
         match &self.repeated {
             Some(Repeated { count, .. }) => {
                 format!("{text}\n{} of {count} responses came from the cache", self.cache.hit)

@@ -4,7 +4,7 @@
 //! and prints one row for each rule, marked `PASS` or `FAIL`:
 //!
 //! - [`replicas`] compares the replicas' order counts and digests, and lets each replica audit its own state.
-//! - [`audit`] checks the sequence of orders.
+//! - [`OrderAudit`] checks the sequence of orders, and `acknowledged` that none is lost.
 //! - [`stocks`] adds up all events to rebuild the stocks, and compares all copies of the stocks.
 //!
 //! The check is read-only, and clients may trade while it runs. So the copies cannot be read at one instant, and the
@@ -14,28 +14,30 @@
 //!
 //! Start reading at [`rows`], which runs the steps in order.
 
-pub mod audit;
+mod acknowledged;
 pub mod replicas;
-pub mod stocks;
 
 use std::{
     path::{Path, PathBuf},
     time::Duration,
 };
 
+use acknowledged::Acknowledged;
 use anyhow::{Context as _, Result, bail};
-use audit::OrderAudit;
+use bazaar_bulk::check::{
+    orders::OrderAudit,
+    stocks::{self, Inventories, Inventory, Rebuilt, StockCopies},
+};
 use bazaar_protocol::{
     Address,
     config::{ClusterConfig, ReadConsistency},
-    limits::PAGE_ORDERS_MAX,
 };
 use bazaar_runtime::{Caller, text_file};
 use clap::Args;
-use futures::future::{join, join_all};
+use futures::future::{FutureExt, join, join_all, try_join};
+use indicatif::ProgressBar;
 use replicas::OrderCounts;
 use stock_bazaar::{retry::retrying, types::EventFilter};
-use stocks::{Inventories, Inventory, Rebuilt, StockCopies};
 use tokio::time::{Instant, timeout};
 
 use super::status::Frontends;
@@ -45,6 +47,7 @@ use crate::{
         admin::{LOOK_TIMEOUT, Replica, must_be_permitted, stocks_at},
         frontend::{Frontend, explained},
         health::{must_be_connected, overview, voters},
+        pages::read_ahead,
     },
     context::Context,
     load::record::{SavedRecords, parse_records},
@@ -53,6 +56,7 @@ use crate::{
         counted,
         exit::{CliError, Exit, Failure},
         hint,
+        terminal::progress_line,
         verdicts::{CheckReport, Row},
     },
 };
@@ -82,9 +86,7 @@ pub struct CheckArgs {
 
 /// Runs `bazaar check`: prints the result of every check, and fails if any failed.
 pub async fn run(context: &Context, args: CheckArgs) -> Result<()> {
-    let report = CheckReport::new(
-        context.printer.wait_for("the orders and stocks of all processes", rows(context, &args)).await?,
-    );
+    let report = CheckReport::new(rows(context, &args).await?);
     context.printer.print(&report);
     if !report.ok {
         bail!("some checks failed; see the rows marked FAIL");
@@ -99,8 +101,11 @@ pub async fn rows(context: &Context, args: &CheckArgs) -> Result<Vec<Row>> {
     let records_row = saved.as_ref().and_then(unchecked_records_row);
     let SavedRecords { mut records, cluster: recorded_cluster, .. } = saved.unwrap_or_default();
     let frontend = &context.frontend;
-    let all = voters(Replica::all(&config, frontend.caller())).await;
-    let counts = order_counts(frontend, &all).await?;
+    let find = async {
+        let all = voters(Replica::all(&config, frontend.caller())).await;
+        order_counts(frontend, &all).await.map(|counts| (all, counts))
+    };
+    let (all, counts) = context.printer.wait_for("the replicas to respond", find).await?;
     let reachable: Vec<Replica> =
         all.iter().zip(&counts).filter(|(_, (_, count))| count.is_ok()).map(|(replica, _)| replica.clone()).collect();
     let mut rows = vec![replicas::reachable_row("replica", &counts, args.allow_unreachable)];
@@ -112,7 +117,7 @@ pub async fn rows(context: &Context, args: &CheckArgs) -> Result<Vec<Row>> {
     // election, which cannot succeed while most replicas are down. One attempt is still worthwhile: the frontend may
     // reach replicas that this machine cannot.
     let retry_budget = if 2 * reachable.len() > all.len() { OUTAGE_TIMEOUT } else { Duration::ZERO };
-    let newest = match retrying(retry_budget, || frontend.newest_order()).await.result {
+    let newest = match context.wait_for(retrying(retry_budget, || frontend.newest_order())).await.result {
         Ok(newest) => newest,
         Err(failure) if failure.is_denied() => return Err(explained(frontend, &failure)),
         Err(failure) => {
@@ -121,6 +126,8 @@ pub async fn rows(context: &Context, args: &CheckArgs) -> Result<Vec<Row>> {
             return Ok(rows);
         }
     };
+    let progress = progress_line().with_message("comparing the replicas");
+    progress.enable_steady_tick(PAUSE);
     rows.extend(replicas::comparison_rows(&reachable, &counts, AGREEMENT_TIMEOUT).await);
 
     // Records from another cluster would all be reported as lost orders. So drop them, and report the real cause.
@@ -136,16 +143,22 @@ pub async fn rows(context: &Context, args: &CheckArgs) -> Result<Vec<Row>> {
     }
     // The inventories are read before the events, so that every event that they include is found.
     let inventories = read_inventories(&reachable).await;
-    let mut audit = OrderAudit::new(records);
+    let mut audit = OrderAudit::default();
+    let mut acknowledged = Acknowledged::new(records);
     let mut rebuilt = Rebuilt::new(&inventories);
-    match read_feed(frontend, newest, &mut audit, &mut rebuilt).await {
-        Ok(()) => {
+    let copies = async {
+        read_feed(frontend, newest, &mut audit, &mut acknowledged, &mut rebuilt, &progress).await?;
+        progress.set_message("comparing the stocks");
+        let row = agreement_row(frontend.caller(), &config.catalog.service, &frontends, &reachable, &inventories).await;
+        progress.set_message("auditing the replicas");
+        Ok(row)
+    };
+    match try_join(copies, replicas::audit_rows(&reachable).map(Ok)).await {
+        Ok((agreement, audits)) => {
             rows.extend(audit.rows(replicas::known(&counts).max().unwrap_or(0)));
-            rows.push(rebuilt.row());
-            rows.push(
-                agreement_row(frontend.caller(), &config.catalog.service, &frontends, &reachable, &inventories).await,
-            );
-            rows.extend(replicas::audit_rows(&reachable).await);
+            rows.extend(acknowledged.row());
+            rows.extend([rebuilt.row(), agreement]);
+            rows.extend(audits);
         }
         Err(failure) => rows.push(unreadable_row(frontend, audit.last_number(), &failure)),
     }
@@ -258,21 +271,31 @@ async fn agreement_row(
     }
 }
 
-/// Passes all events to `rebuilt`, and their orders to `audit`. Stops once it has seen what existed at the start,
+/// Passes all events to `rebuilt`, and their orders to `audit` and `acknowledged`.
+/// Stops once it has seen what existed at the start,
 /// because clients may add events faster than this can read them.
 /// `newest` is the number of the last order at that time.
 async fn read_feed(
     frontend: &Frontend,
     newest: u64,
     audit: &mut OrderAudit,
+    acknowledged: &mut Acknowledged,
     rebuilt: &mut Rebuilt<'_>,
+    progress: &ProgressBar,
 ) -> Result<(), Failure> {
-    let mut pages = frontend.retry_for(OUTAGE_TIMEOUT).list_events(&EventFilter::default());
-    while (pages.cursor().unwrap_or(0) < rebuilt.needed() || audit.last_number() < newest)
-        && let Some(page) = pages.next_page(PAGE_ORDERS_MAX).await?
+    let mut pages = read_ahead(frontend.retry_for(OUTAGE_TIMEOUT).list_events(&EventFilter::default()), None);
+    let mut last = 0;
+    while (last < rebuilt.needed() || audit.last_number() < newest)
+        && let Some(page) = pages.recv().await
     {
+        let (page, next) = page?;
+        last = next.unwrap_or(u64::MAX);
+        progress.set_message(format!("checking order {} of {newest}", audit.last_number().min(newest)));
         for event in &page {
-            event.order.iter().for_each(|order| audit.take(order));
+            if let Some(order) = &event.order {
+                audit.take(order);
+                acknowledged.take(order);
+            }
             rebuilt.take(event);
         }
     }
@@ -282,10 +305,7 @@ async fn read_feed(
 /// Reads the stocks of each replica.
 async fn read_inventories(reachable: &[Replica]) -> Inventories {
     let inventories = reachable.iter().map(async |replica| {
-        let inventory = replica.inventory().await.map(|inventory| Inventory {
-            events: inventory.events,
-            stocks: inventory.stocks.into_iter().map(|stock| (stock.name, stock)).collect(),
-        });
+        let inventory = replica.inventory().await.map(Inventory::from);
         (replica.id, inventory.map_err(|failure| failure.to_string()))
     });
     join_all(inventories).await

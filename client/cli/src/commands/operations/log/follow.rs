@@ -3,19 +3,19 @@
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use bazaar_protocol::{ReplicaId, api::Health, status::raft_view::EntryView};
+use bazaar_protocol::{
+    ReplicaId,
+    api::Health,
+    status::raft_view::{EntryState, EntryView},
+};
 use serde::Serialize;
 
-use super::{ENTRIES_MAX, LogArgs, candidates, choose, text};
+use super::{ENTRIES_MAX, JudgedEntry, LogArgs, candidates, choose, text};
 use crate::{
     api::admin::Replica,
     commands::operations::status::explain_outage,
     context::Context,
-    output::{
-        Printer, SILENCE_MAX,
-        exit::Failure,
-        terminal::{self, print_line},
-    },
+    output::{SILENCE_MAX, exit::Failure, list::List, terminal},
 };
 
 /// Poll interval when there are no new entries.
@@ -48,6 +48,7 @@ pub(super) async fn run(context: &Context, args: &LogArgs) -> Result<()> {
     }
     // When the replica was last ready. `None` once the user has been told of the outage.
     let mut ready_at = Some(Instant::now());
+    let mut list = List::new(context.printer);
     loop {
         if health.ready {
             ready_at = Some(Instant::now());
@@ -59,11 +60,15 @@ pub(super) async fn run(context: &Context, args: &LogArgs) -> Result<()> {
             Ok(entries) if entries.is_empty() => tokio::time::sleep(POLL_PAUSE).await,
             Ok(entries) => {
                 note_gap(replica.id, after, &entries);
-                for entry in &entries {
-                    if !print(context.printer, replica.id, entry) {
-                        return Ok(());
-                    }
+                for entry in entries {
                     after = entry.index;
+                    let judged = JudgedEntry { entry, state: EntryState::Committed };
+                    let json = FollowedEntry { replica: replica.id, entry: &judged.entry };
+                    let write = |out: &mut Vec<u8>| serde_json::to_writer(out, &json).expect("an entry has text keys");
+                    list.add_line(&judged, write, || text::line(&judged.entry));
+                }
+                if !list.flush() {
+                    return Ok(());
                 }
             }
             Err(failure) if failure.is_denied() => return Err(failure.into()),
@@ -135,9 +140,4 @@ fn note_gap(replica: ReplicaId, after: u64, entries: &[EntryView]) {
         let to = first.index - 1;
         terminal::print_note(&format!("skipping entries {from} to {to}, which replica {replica} has purged"));
     }
-}
-
-/// Prints one entry. Returns `false` if stdout is closed.
-fn print(printer: Printer, replica: ReplicaId, entry: &EntryView) -> bool {
-    print_line(printer.line(&FollowedEntry { replica, entry }, || text::line(entry)))
 }

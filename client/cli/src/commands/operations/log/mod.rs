@@ -19,14 +19,16 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, anyhow, ensure};
+use bazaar_bulk::format::{Item, Json, Record, Table};
 use bazaar_protocol::{
     LogPosition, ReplicaId,
     api::Health,
-    status::raft_view::{EntryState, EntryView, StoppedEntry, StoppedLog},
+    status::raft_view::{EntryState, EntryView, LogView, StoppedEntry, StoppedLog},
 };
 use clap::Args;
 use futures::future::join_all;
 use serde::Serialize;
+use serde_json::json;
 use tokio::time::timeout;
 
 use crate::{
@@ -39,8 +41,10 @@ use crate::{
     output::{
         Report,
         exit::{CliError, Exit},
-        hint, or_dash, table,
-        terminal::until_interrupted,
+        hint,
+        list::List,
+        or_dash, table,
+        terminal::{Format, print_line, until_interrupted},
     },
 };
 
@@ -90,16 +94,6 @@ pub struct LogArgs {
     pub data: Option<PathBuf>,
 }
 
-/// The report of `bazaar log`: a part of the log of one running replica.
-#[derive(Debug, Serialize)]
-struct LogReport {
-    replica: ReplicaId,
-    entries: Vec<JudgedEntry>,
-    /// The last purged entry, if some of the requested ones are purged.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    purged: Option<u64>,
-}
-
 /// A log entry and its commit state.
 #[derive(Debug, Serialize)]
 struct JudgedEntry {
@@ -109,21 +103,25 @@ struct JudgedEntry {
     state: EntryState,
 }
 
-impl Report for LogReport {
-    fn to_text(&self, colour: bool) -> String {
-        let rows = self.entries.iter().map(|JudgedEntry { entry, state }| text::row(entry, *state));
-        let mut text = format!("replica {}\n{}", self.replica, text::entries_table(rows, colour));
-        if let Some(index) = self.purged {
-            text += &format!("\na snapshot has replaced the entries up to {index}");
+impl Item for JudgedEntry {
+    const NOUN: &str = "log record";
+    const FIELD: &str = "entries";
+    const COLUMNS: &[&str] = &text::COLUMNS;
+    const CSV_HEADER: &str = "index,term,state,kind,content";
+
+    fn json(&self, json: Json<'_>) {
+        json.write(self);
+    }
+
+    fn row(&self, table: &mut Table) {
+        for cell in text::row(&self.entry, self.state) {
+            table.cell(cell);
         }
-        let first = |is_wanted: fn(&JudgedEntry) -> bool| self.entries.iter().find(|judged| is_wanted(judged));
-        if let Some(JudgedEntry { entry, .. }) = first(|it| it.state == EntryState::Committed && !it.entry.committed) {
-            text += &format!("\nreplica {} does not know yet that entry {} is committed", self.replica, entry.index);
-        }
-        if let Some(JudgedEntry { entry, .. }) = first(|it| it.state == EntryState::Conflicting) {
-            text += &format!("\nentry {} conflicts with the committed log, and will be overwritten", entry.index);
-        }
-        text
+    }
+
+    fn record(&self, record: &mut Record<'_>) {
+        let [index, term, state, kind, content] = text::row(&self.entry, self.state);
+        record.value(index).value(term).value(state).text(&*kind).text((content != "-").then_some(&*content));
     }
 }
 
@@ -202,39 +200,66 @@ async fn show(context: &Context, args: &LogArgs) -> Result<()> {
     let last = health.last_log_index.unwrap_or(0);
     let start = args.after.unwrap_or(last.saturating_sub(args.limit));
     let mut after = start;
-    let mut entries = Vec::new();
+    let mut left = args.limit;
+    let mut list = List::new(context.printer);
+    // The first entry of the list, the first whose commit the replica has missed, and the first that conflicts.
+    let (mut first, mut missed, mut conflicting) = (None, None, None);
+    let mut logs = None;
+    if context.printer.format == Format::Table {
+        print_line(format!("replica {}", replica.id));
+    }
     // A replica ends a page early if its entries are large, so only an empty page marks the end of the log.
-    while (entries.len() as u64) < args.limit {
-        let page = replica.log(after, args.limit - entries.len() as u64).await;
+    while left > 0 {
+        let page = replica.log(after, left).await;
         let page = page.with_context(|| format!("cannot read the log of replica {}", replica.id))?;
         let Some(newest) = page.last() else { break };
         after = newest.index;
-        entries.extend(page);
+        left = left.saturating_sub(page.len() as u64);
+        if logs.is_none() && page.iter().any(|entry| !entry.committed) {
+            logs = Some(all_logs(context, &health).await?);
+        }
+        for entry in page {
+            let EntryView { index, term, committed, .. } = entry;
+            let others = logs.as_deref().unwrap_or_default();
+            let state =
+                if committed { EntryState::Committed } else { EntryState::of(LogPosition { term, index }, others) };
+            first = first.or(Some(index));
+            missed = missed.or((state == EntryState::Committed && !committed).then_some(index));
+            conflicting = conflicting.or((state == EntryState::Conflicting).then_some(index));
+            list.add(&JudgedEntry { entry, state });
+        }
+        if !list.flush() {
+            return Ok(());
+        }
     }
-    let purged = Some(entries.first().map_or(last, |first| first.index - 1)).filter(|purged| *purged > start);
-    let entries = judge(context, &health, entries).await?;
-    context.printer.print(&LogReport { replica: replica.id, entries, purged });
+    let purged = Some(first.map_or(last, |first| first - 1)).filter(|purged| *purged > start);
+    let next_after = (left == 0 && after < last).then_some(after);
+    let mut fields = json!({"replica": replica.id, "next_after": next_after});
+    if let Some(purged) = purged {
+        fields["purged"] = purged.into();
+    }
+    list.finish(&fields, "no entries");
+    let remarks = [
+        purged.map(|index| format!("a snapshot has replaced the entries up to {index}")),
+        missed.map(|index| format!("replica {} does not know yet that entry {index} is committed", replica.id)),
+        conflicting.map(|index| format!("entry {index} conflicts with the committed log, and will be overwritten")),
+    ];
+    if context.printer.format != Format::Json {
+        remarks.iter().flatten().for_each(|remark| context.printer.narrate(remark));
+    }
+    next_after.inspect(|index| context.printer.note(&format!("continue with --after {index}")));
     Ok(())
 }
 
-/// Determines whether each entry is committed. The replica that sent the entries may not know: a follower learns of a
-/// commit late, and an isolated leader never does. So this compares the uncertain entries with the logs of all
-/// replicas of its cluster. One that has missed a restore has unrelated entries at the same indexes.
-async fn judge(context: &Context, sender: &Health, entries: Vec<EntryView>) -> Result<Vec<JudgedEntry>> {
-    let mut logs = Vec::new();
-    if entries.iter().any(|entry| !entry.committed) {
-        let replicas = candidates(context, None)?;
-        let views = join_all(replicas.iter().map(|replica| timeout(OPINION_TIMEOUT, replica.raft()))).await;
-        // Skip replicas that timed out or failed. Each of the two `flatten` calls drops one of these.
-        let views = views.into_iter().flatten().flatten();
-        logs.extend(views.filter(|view| Some(&view.cluster_id) == sender.cluster_id.as_ref()).map(|view| view.log));
-    }
-    let judged = entries.into_iter().map(|entry| {
-        let position = LogPosition { term: entry.term, index: entry.index };
-        let state = if entry.committed { EntryState::Committed } else { EntryState::of(position, &logs) };
-        JudgedEntry { entry, state }
-    });
-    Ok(judged.collect())
+/// Reads the outlines of the logs that show whether an entry is committed. The replica that sent it may not know: a
+/// follower learns of a commit late, and an isolated leader never does. Only the replicas of its cluster count, because
+/// one that has missed a restore has unrelated entries at the same indexes.
+async fn all_logs(context: &Context, sender: &Health) -> Result<Vec<LogView>> {
+    let replicas = candidates(context, None)?;
+    let views = join_all(replicas.iter().map(|replica| timeout(OPINION_TIMEOUT, replica.raft()))).await;
+    // Skip replicas that timed out or failed. Each of the two `flatten` calls drops one of these.
+    let views = views.into_iter().flatten().flatten();
+    Ok(views.filter(|view| Some(&view.cluster_id) == sender.cluster_id.as_ref()).map(|view| view.log).collect())
 }
 
 /// Chooses the replica whose log is shown, and returns it with its health. That is the leader, or else the replica of

@@ -10,9 +10,11 @@ const ITEMS_SHOWN_MAX: usize = 3;
 /// An item of an unknown type is shown as JSON, truncated after this many characters.
 const ITEM_CHARS_MAX: usize = 80;
 
+pub(super) const COLUMNS: [&str; 5] = ["INDEX", "TERM", "STATE", "KIND", "CONTENT"];
+
 /// Formats log entries as a table. Each row has an entry's index, term, state, kind and content.
 pub(super) fn entries_table(rows: impl IntoIterator<Item = [String; 5]>, colour: bool) -> String {
-    let mut lines = table(&["INDEX", "TERM", "STATE", "KIND", "CONTENT"], colour);
+    let mut lines = table(&COLUMNS, colour);
     for row in rows {
         lines.add_row(row);
     }

@@ -9,27 +9,33 @@
 mod events;
 mod follow;
 
+use std::ops::Range;
+
 use anyhow::{Result, bail};
 use bazaar_protocol::{
     ClusterId, ClusterNumber,
-    api::{KeyOutcome, OrderView},
+    api::{KeyOutcome, OrderView, events::EventView},
+    limits::PAGE_ORDERS_MAX,
 };
 use bazaar_shop::{AccountId, IdempotencyKey, StockName, Timestamp};
 use clap::Args;
-use serde::Serialize;
+use serde_json::json;
+use stock_bazaar::{Bazaar, types::OrderFilter};
 
+use super::paged::{self, Ending};
 use crate::{
-    api::frontend::{explained, find_orders},
+    api::{
+        frontend::{explained, newest_order},
+        pages::read_ahead,
+    },
     context::Context,
     output::{
         Report,
         exit::{CliError, Exit, Failure},
-        or_dash, table,
+        list::table_of,
     },
 };
 
-/// Upper bound of `--limit`.
-const ORDERS_MAX: u64 = 1_000_000;
 const LIMIT_DEFAULT: u64 = 20;
 
 const ORDER_EXAMPLES: &str = "\
@@ -42,6 +48,7 @@ const EXAMPLES: &str = "\
 Examples:
   bazaar orders                              list the newest 20 orders
   bazaar orders --after 0 --limit 100        list the first 100 orders
+  bazaar orders --all --output csv           export all orders
   bazaar orders --stock GameStart            list the newest 20 for a stock
   bazaar orders --account ann                list the newest 20 for an account
   bazaar orders --follow                     show new orders until Ctrl-C
@@ -71,8 +78,11 @@ pub struct OrdersArgs {
     #[arg(long, value_name = "CURSOR", allow_negative_numbers = true)]
     pub after: Option<ClusterNumber>,
     /// Maximum number of orders [default: 20, or unlimited with --follow or --events].
-    #[arg(long, value_name = "ORDERS", value_parser = clap::value_parser!(u64).range(1..=ORDERS_MAX))]
+    #[arg(long, value_name = "ORDERS", value_parser = clap::value_parser!(u64).range(1..))]
     pub limit: Option<u64>,
+    /// Show all orders, from the first or from --after.
+    #[arg(long, conflicts_with = "limit")]
+    pub all: bool,
     /// Show only orders of this stock.
     #[arg(long, value_name = "NAME")]
     pub stock: Option<StockName>,
@@ -82,8 +92,7 @@ pub struct OrdersArgs {
     /// Keep showing new orders until Ctrl-C.
     #[arg(long, short)]
     pub follow: bool,
-    /// Show all events, including holds and stock changes. Events are numbered separately and listed from the first,
-    /// in one table or JSON document per 100,000.
+    /// Show all events, including holds and stock changes. Events are numbered separately and listed from the first.
     #[arg(long)]
     pub events: bool,
     /// Start with the first event at this time, such as 2026-03-01T09:30:00Z.
@@ -91,70 +100,24 @@ pub struct OrdersArgs {
     pub since: Option<Timestamp>,
 }
 
-impl Report for OrderView {
-    fn to_text(&self, colour: bool) -> String {
-        orders_table(std::slice::from_ref(self), colour)
+impl OrdersArgs {
+    /// Selects the matching orders between two numbers.
+    fn filter(&self, after: Option<u64>, before: Option<u64>) -> OrderFilter {
+        OrderFilter { name: self.stock, account: self.account.clone(), after, before, newest_first: false }
     }
-}
 
-/// The names and values of an order's optional fields.
-fn details(order: &OrderView) -> [(&'static str, Option<String>); 4] {
-    [
-        ("account", order.account.as_ref().map(ToString::to_string)),
-        ("basket", order.basket.map(|id| id.to_string())),
-        ("returns", order.returns.map(|number| number.to_string())),
-        ("returned", order.returned.filter(|units| *units > 0).map(|units| units.to_string())),
-    ]
-}
-
-/// Formats orders as a table. The columns for accounts, baskets and returns appear only if some order needs them.
-fn orders_table(orders: &[OrderView], colour: bool) -> String {
-    let mut header = vec!["ORDER", "TIME", "NAME", "TYPE", "QUANTITY", "PRICE", "STOCK VERSION", "KEY"];
-    let has_details = orders.iter().flat_map(details).any(|(_, value)| value.is_some());
-    if has_details {
-        header.extend(["ACCOUNT", "BASKET", "RETURN OF", "RETURNED"]);
-    }
-    header.push("REFERENCE");
-    let mut rows = table(&header, colour);
-    for order in orders {
-        let OrderView { number, time, name, side, quantity, price, stock_version, key, reference, .. } = order;
-        let mut row = vec![
-            number.to_string(),
-            time.to_string(),
-            name.to_string(),
-            side.to_string(),
-            quantity.to_string(),
-            price.to_string(),
-            stock_version.to_string(),
-            key.to_string(),
-        ];
-        if has_details {
-            row.extend(details(order).map(|(_, value)| or_dash(value)));
-        }
-        row.push(reference.as_ref().map_or_else(String::new, ToString::to_string));
-        rows.add_row(row);
-    }
-    rows.trim_fmt()
-}
-
-/// The report of `bazaar orders`. It keeps the arguments to show the filters if no order matches.
-#[derive(Debug, Serialize)]
-struct OrdersReport {
-    orders: Vec<OrderView>,
-    cluster_id: Option<ClusterId>,
-    #[serde(skip)]
-    args: OrdersArgs,
-}
-
-impl Report for OrdersReport {
-    fn to_text(&self, colour: bool) -> String {
-        if !self.orders.is_empty() {
-            return orders_table(&self.orders, colour);
-        }
-        let account = self.args.account.as_ref().map_or_else(String::new, |id| format!(" in account {id}"));
-        let of = self.args.stock.map_or_else(String::new, |stock| format!(" of {stock}"));
-        let after = self.args.after.as_ref().map_or_else(String::new, |after| format!(" after order {after}"));
+    /// Says that no order matches.
+    fn no_orders(&self) -> String {
+        let account = self.account.as_ref().map_or_else(String::new, |id| format!(" in account {id}"));
+        let of = self.stock.map_or_else(String::new, |stock| format!(" of {stock}"));
+        let after = self.after.as_ref().map_or_else(String::new, |after| format!(" after order {after}"));
         format!("no orders{of}{account}{after}")
+    }
+}
+
+impl Report for OrderView {
+    fn to_text(&self, _colour: bool) -> String {
+        table_of(self)
     }
 }
 
@@ -183,9 +146,13 @@ pub async fn show(context: &Context, args: OrderArgs) -> Result<()> {
 }
 
 /// Runs `bazaar orders`: lists orders or events, or follows new ones.
-pub async fn run(context: &Context, args: OrdersArgs) -> Result<()> {
+pub async fn run(context: &Context, mut args: OrdersArgs) -> Result<()> {
     if args.follow {
-        return follow::run(context, &args).await;
+        args.after = args.after.or(args.all.then_some(ClusterNumber { number: 0, cluster: None }));
+        return match args.events {
+            true => follow::run::<EventView>(context, &args).await,
+            false => follow::run::<OrderView>(context, &args).await,
+        };
     }
     // Pin all requests to one cluster so that the pages cannot straddle a restore.
     let cluster_id = match args.after.as_ref().and_then(|after| after.cluster.as_ref()) {
@@ -196,14 +163,68 @@ pub async fn run(context: &Context, args: OrdersArgs) -> Result<()> {
             leader => leader.ok().and_then(|leader| leader.data.cluster_id),
         },
     };
-    let frontend = context.frontend.of_cluster(cluster_id.as_ref());
     if args.events {
-        return events::list(context, &frontend, &args, cluster_id).await;
+        events::list(context, &args, cluster_id.as_ref()).await
+    } else {
+        list(context, &args, cluster_id.as_ref()).await
     }
-    let after = args.after.as_ref().map(|after| after.number);
-    let limit = args.limit.unwrap_or(LIMIT_DEFAULT) as usize;
-    let orders = context.wait_for(find_orders(&frontend, args.stock, args.account.clone(), after, limit)).await;
-    let orders = orders.map_err(|failure| explained(&context.frontend, &failure))?;
-    context.printer.print(&OrdersReport { orders, cluster_id, args });
+}
+
+/// Prints the orders that match `args`, sorted by number. All requests go to this `cluster`.
+async fn list(context: &Context, args: &OrdersArgs, cluster: Option<&ClusterId>) -> Result<()> {
+    let frontend = context.frontend.of_cluster(cluster);
+    let limit = (!args.all).then(|| args.limit.unwrap_or(LIMIT_DEFAULT));
+    let (filter, has_earlier) = match (&args.after, limit) {
+        (None, Some(count)) => {
+            let newest = context.wait_for(find_newest(context, &frontend, args, count)).await;
+            let (numbers, has_earlier) = newest.map_err(|failure| explained(&context.frontend, &failure))?;
+            (args.filter(Some(numbers.start - 1), Some(numbers.end)), has_earlier)
+        }
+        (after, _) => (args.filter(after.as_ref().map(|after| after.number), None), false),
+    };
+    let ending = Ending {
+        if_empty: &args.no_orders(),
+        fields: &|next_after| json!({"next_after": next_after, "has_earlier": has_earlier, "cluster_id": cluster}),
+        advice: &|number| continue_after(number, cluster),
+    };
+    // The newest orders are limited by their numbers.
+    paged::print(context, frontend.list_orders(&filter), limit.filter(|_| args.after.is_some()), ending).await?;
+    if has_earlier {
+        context.printer.note("there are earlier orders; raise --limit, or list everything with --all");
+    }
     Ok(())
+}
+
+/// Finds the numbers between which the newest `count` matching orders are, and whether earlier ones match too.
+async fn find_newest(
+    context: &Context,
+    frontend: &Bazaar,
+    args: &OrdersArgs,
+    count: u64,
+) -> Result<(Range<u64>, bool), Failure> {
+    // Numbers have no gaps, so only a filtered list must be counted.
+    let is_unfiltered = args.stock.is_none() && args.account.is_none();
+    if count > PAGE_ORDERS_MAX as u64 && is_unfiltered && context.frontend.sees_all_orders().await? {
+        let last = newest_order(frontend).await?.map_or(0, |order| order.number);
+        return Ok((last.saturating_sub(count) + 1..last + 1, last > count));
+    }
+    let backwards = frontend.list_orders(&OrderFilter { newest_first: true, ..args.filter(None, None) });
+    let mut pages = read_ahead(backwards, count.checked_add(1));
+    let mut numbers = 1..1;
+    let mut found = 0;
+    while let Some(page) = pages.recv().await {
+        for order in page?.0 {
+            if found == count {
+                return Ok((numbers, true));
+            }
+            numbers = order.number..numbers.end.max(order.number + 1);
+            found += 1;
+        }
+    }
+    Ok((numbers, false))
+}
+
+/// Says how to list the orders or events after this one.
+fn continue_after(number: u64, cluster: Option<&ClusterId>) -> String {
+    format!("continue with --after {}", ClusterNumber { number, cluster: cluster.cloned() })
 }

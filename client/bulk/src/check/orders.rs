@@ -1,20 +1,13 @@
-//! Checks all orders in one pass: their numbers have no gaps, their keys are unique, each stock's versions increase,
-//! and no acknowledged order is lost. Only a hash of each order's key stays in memory.
+//! Checks all orders in one pass: their numbers have no gaps, their keys are unique, and each stock's versions increase.
 
-use std::{
-    collections::{BTreeMap, HashSet},
-    hash::{BuildHasher, RandomState},
-};
-
-use bazaar_protocol::api::OrderView;
+use bazaar_protocol::{api::OrderView, status::health::counted};
 use bazaar_shop::{IdempotencyKey, StockName};
+use foldhash::HashMap;
 
-use crate::{load::record::Records, output::verdicts::Row};
+use super::{PROBLEMS_MAX, Row, keys::Keys};
 
 /// The name of the check that order numbers are consecutive.
 const NO_GAPS: &str = "order numbers have no gaps";
-/// Each check records at most this many problems.
-const PROBLEMS_MAX: usize = 100;
 
 /// Checks the orders of a cluster. Pass each order to [`Self::take`], from the first on, and then call [`Self::rows`].
 #[derive(Debug, Default)]
@@ -24,29 +17,15 @@ pub struct OrderAudit {
     last_basket: Option<u64>,
     /// The key of the last order and the number of the buy that it returns, if it is a return.
     last_return: Option<(IdempotencyKey, u64)>,
-    highest_versions: BTreeMap<StockName, u64>,
-    keys: KeySet,
-    /// The acknowledged orders that the audit has not seen yet.
-    records: Records,
-    /// The number of acknowledged orders at the start of the audit.
-    records_count: usize,
+    highest_versions: HashMap<StockName, u64>,
+    keys: Keys,
     /// Descriptions of gaps in the order numbers.
     gaps: Vec<String>,
-    /// Descriptions of orders with a duplicate key.
-    doubles: Vec<String>,
     /// Descriptions of the orders that did not raise the version of their stock.
     versions: Vec<String>,
-    /// Descriptions of the orders that differ from what a client saw acknowledged.
-    differences: Vec<String>,
 }
 
 impl OrderAudit {
-    /// Starts an audit. `records` are the orders that clients saw acknowledged; the audit requires that all of them
-    /// exist.
-    pub fn new(records: Records) -> Self {
-        Self { records_count: records.len(), records, ..Self::default() }
-    }
-
     /// The number of the last order that was checked.
     pub fn last_number(&self) -> u64 {
         self.last_number
@@ -67,19 +46,10 @@ impl OrderAudit {
         let this_return = order.returns.map(|number| (order.key.clone(), number));
         let continues_return = matches!((&self.last_return, &this_return), (Some(last), Some(this)) if last.0 == this.0 && last.1 != this.1);
         self.last_return = this_return;
-        let is_repeated = !continues_basket && !continues_return && !self.keys.insert(order.key.as_str());
-        if is_repeated {
-            keep(&mut self.doubles, || {
-                format!("order {} reuses the key {} of an earlier order", order.number, order.key)
-            });
+        if !continues_basket && !continues_return {
+            self.keys.add(order.key.as_str(), order.number);
         }
         self.check_version(order);
-        let record = self.records.remove(&order.number);
-        if let Some(record) = record
-            && let Some(difference) = record.difference(order)
-        {
-            keep(&mut self.differences, || difference);
-        }
     }
 
     /// Checks that an order has a higher version of its stock than all earlier orders of that stock.
@@ -100,27 +70,26 @@ impl OrderAudit {
 
     /// Returns the result of each check, after all orders have been processed. `wanted` is the number of orders that
     /// the replicas have; it is a failure if the audit has seen fewer.
-    pub fn rows(&self, wanted: u64) -> Vec<Row> {
-        let mut gaps = self.gaps.clone();
+    pub fn rows(self, wanted: u64) -> Vec<Row> {
+        let mut gaps = self.gaps;
         if self.last_number < wanted {
             gaps.push(format!("the replicas have {wanted} orders, but the frontend only {}", self.last_number));
         }
-        let mut rows = vec![
+        let keys = format!("{} keys", self.keys.count);
+        let describe = |(number, earlier): &(u64, u64)| format!("order {number} reuses the key of order {earlier}");
+        let doubles = match self.keys.repeated(PROBLEMS_MAX) {
+            Ok(repeated) => repeated.iter().map(describe).collect(),
+            Err(error) => vec![format!("cannot compare the keys in a temporary file: {error}; check TMPDIR")],
+        };
+        vec![
             Row::of(NO_GAPS, &gaps, format!("1..{}", self.last_number)),
-            Row::of("keys are unique", &self.doubles, format!("{} keys", self.keys.hashes.len())),
+            Row::of("keys are unique", &doubles, keys),
             Row::of(
                 "versions increase with every order",
                 &self.versions,
-                crate::output::counted(self.highest_versions.len() as u64, "traded stock"),
+                counted(self.highest_versions.len() as u64, "traded stock"),
             ),
-        ];
-        if self.records_count > 0 {
-            let missing = self.records.values().map(|record| format!("missing: {record}"));
-            let problems: Vec<String> = self.differences.iter().cloned().chain(missing).collect();
-            let passed = format!("all {} exist unchanged", self.records_count);
-            rows.push(Row::of("no acknowledged order is lost", &problems, passed));
-        }
-        rows
+        ]
     }
 }
 
@@ -131,28 +100,11 @@ fn keep(problems: &mut Vec<String>, problem: impl FnOnce() -> String) {
     }
 }
 
-/// A set of idempotency keys. It stores a 128-bit hash of each key, because there can be many millions of keys, each up
-/// to 255 bytes long.
-#[derive(Debug, Default)]
-struct KeySet {
-    hashes: HashSet<(u64, u64)>,
-    first: RandomState,
-    second: RandomState,
-}
-
-impl KeySet {
-    /// Adds a key to the set. Returns false if the key was already there.
-    fn insert(&mut self, key: &str) -> bool {
-        self.hashes.insert((self.first.hash_one(key), self.second.hash_one(key)))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use bazaar_shop::{Cents, IdempotencyKey, Quantity, Side};
 
     use super::*;
-    use crate::load::record::Record;
 
     fn order(number: u64, side: Side, stock_version: u64) -> OrderView {
         OrderView {
@@ -174,12 +126,7 @@ mod tests {
         }
     }
 
-    fn record(order: &OrderView) -> Record {
-        let OrderView { number, name, side, quantity, stock_version, key, .. } = order.clone();
-        Record { number, name, side, quantity, stock_version, key }
-    }
-
-    fn failed(audit: &OrderAudit, wanted: u64) -> Vec<String> {
+    fn failed(audit: OrderAudit, wanted: u64) -> Vec<String> {
         audit.rows(wanted).into_iter().filter(|row| !row.passed).map(|row| row.name).collect()
     }
 
@@ -192,23 +139,23 @@ mod tests {
     #[test]
     fn orders_without_gaps_pass() {
         let audit = audit_of(&[order(1, Side::Buy, 2), order(2, Side::Sell, 3), order(3, Side::Sell, 5)]);
-        assert_eq!(failed(&audit, 3), Vec::<String>::new());
+        assert_eq!(failed(audit, 3), Vec::<String>::new());
     }
 
     #[test]
     fn a_gap_at_the_start_in_the_middle_or_at_the_end_is_found() {
-        assert_eq!(failed(&audit_of(&[order(2, Side::Buy, 2)]), 2), ["order numbers have no gaps"]);
+        assert_eq!(failed(audit_of(&[order(2, Side::Buy, 2)]), 2), ["order numbers have no gaps"]);
         let middle = audit_of(&[order(1, Side::Buy, 2), order(3, Side::Buy, 3)]);
-        assert_eq!(failed(&middle, 3), ["order numbers have no gaps"]);
-        assert_eq!(failed(&audit_of(&[order(1, Side::Buy, 2)]), 2), ["order numbers have no gaps"]);
+        assert_eq!(failed(middle, 3), ["order numbers have no gaps"]);
+        assert_eq!(failed(audit_of(&[order(1, Side::Buy, 2)]), 2), ["order numbers have no gaps"]);
     }
 
     #[test]
     fn a_key_used_twice_and_a_version_given_twice_are_found() {
         let double = OrderView { key: IdempotencyKey::new("k1").unwrap(), ..order(2, Side::Buy, 3) };
-        assert_eq!(failed(&audit_of(&[order(1, Side::Buy, 2), double]), 2), ["keys are unique"]);
+        assert_eq!(failed(audit_of(&[order(1, Side::Buy, 2), double]), 2), ["keys are unique"]);
         let same = audit_of(&[order(1, Side::Buy, 2), order(2, Side::Buy, 2)]);
-        assert_eq!(failed(&same, 2), ["versions increase with every order"]);
+        assert_eq!(failed(same, 2), ["versions increase with every order"]);
     }
 
     #[test]
@@ -216,22 +163,8 @@ mod tests {
         let key = IdempotencyKey::new("shared").unwrap();
         let line =
             |number, id| OrderView { key: key.clone(), basket: Some(id), ..order(number, Side::Buy, number + 1) };
-        assert!(failed(&audit_of(&[line(1, 1), line(2, 1)]), 2).is_empty());
-        assert_eq!(failed(&audit_of(&[line(1, 1), line(2, 2)]), 2), ["keys are unique"]);
-        assert_eq!(failed(&audit_of(&[line(1, 1), order(2, Side::Buy, 3), line(3, 1)]), 3), ["keys are unique"]);
-    }
-
-    #[test]
-    fn an_acknowledged_order_that_is_missing_or_differs_is_found() {
-        let orders = [order(1, Side::Buy, 2), order(2, Side::Buy, 3)];
-        let audit = |records: &[Record]| {
-            let records = records.iter().map(|record| (record.number, record.clone())).collect();
-            let mut audit = OrderAudit::new(records);
-            orders.iter().for_each(|order| audit.take(order));
-            failed(&audit, 2)
-        };
-        assert!(audit(&[record(&orders[0]), record(&orders[1])]).is_empty());
-        assert_eq!(audit(&[record(&order(3, Side::Buy, 4))]), ["no acknowledged order is lost"]);
-        assert_eq!(audit(&[record(&order(2, Side::Sell, 3))]), ["no acknowledged order is lost"]);
+        assert!(failed(audit_of(&[line(1, 1), line(2, 1)]), 2).is_empty());
+        assert_eq!(failed(audit_of(&[line(1, 1), line(2, 2)]), 2), ["keys are unique"]);
+        assert_eq!(failed(audit_of(&[line(1, 1), order(2, Side::Buy, 3), line(3, 1)]), 3), ["keys are unique"]);
     }
 }

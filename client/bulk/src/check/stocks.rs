@@ -1,14 +1,20 @@
 //! Checks the stocks in two ways: against the sum of all events, and by comparing all copies with each other.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bazaar_protocol::{
     ReplicaId,
-    api::{StockView, admin::InventoryStock, events::EventView},
+    api::{
+        StockView,
+        admin::{self, InventoryStock},
+        events::EventView,
+    },
+    status::health::counted,
 };
 use bazaar_shop::{StockName, limits::STOCK_QUANTITY_MAX};
+use foldhash::HashMap;
 
-use crate::output::{counted, verdicts::Row};
+use super::Row;
 
 const REBUILT: &str = "the events add up to on_hand and held";
 
@@ -17,6 +23,12 @@ const REBUILT: &str = "the events add up to on_hand and held";
 pub struct Inventory {
     pub events: u64,
     pub stocks: BTreeMap<StockName, InventoryStock>,
+}
+
+impl From<admin::Inventory> for Inventory {
+    fn from(admin::Inventory { events, stocks, .. }: admin::Inventory) -> Self {
+        Self { events, stocks: stocks.into_iter().map(|stock| (stock.name, stock)).collect() }
+    }
 }
 
 /// The stocks of each replica, or why they could not be read.
@@ -49,7 +61,7 @@ struct Sums {
 /// includes have been added.
 pub struct Rebuilt<'a> {
     inventories: &'a Inventories,
-    sums: BTreeMap<StockName, Sums>,
+    sums: HashMap<StockName, Sums>,
     last_number: u64,
     problems: Vec<String>,
 }
@@ -57,7 +69,7 @@ pub struct Rebuilt<'a> {
 impl<'a> Rebuilt<'a> {
     /// Starts with no events. A replica that has no events yet is compared immediately.
     pub fn new(inventories: &'a Inventories) -> Self {
-        let mut rebuilt = Self { inventories, sums: BTreeMap::new(), last_number: 0, problems: Vec::new() };
+        let mut rebuilt = Self { inventories, sums: HashMap::default(), last_number: 0, problems: Vec::new() };
         rebuilt.compare();
         rebuilt
     }
@@ -124,9 +136,9 @@ impl<'a> Rebuilt<'a> {
 }
 
 /// Describes each stock of an inventory whose values differ from the sums of its events.
-fn wrong_stocks(Inventory { stocks, .. }: &Inventory, sums: &BTreeMap<StockName, Sums>) -> Vec<String> {
-    let unlisted =
-        sums.keys().filter(|name| !stocks.contains_key(name)).map(|name| format!("{name} has events but no stock"));
+fn wrong_stocks(Inventory { stocks, .. }: &Inventory, sums: &HashMap<StockName, Sums>) -> Vec<String> {
+    let unlisted: BTreeSet<_> = sums.keys().filter(|name| !stocks.contains_key(name)).collect();
+    let unlisted = unlisted.into_iter().map(|name| format!("{name} has events but no stock"));
     let wrong = stocks.values().filter_map(|stock| {
         let sums = sums.get(&stock.name).copied().unwrap_or_default();
         let InventoryStock { name, on_hand, held, trade_volume, version, .. } = *stock;

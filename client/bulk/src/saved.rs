@@ -1,0 +1,114 @@
+//! Reads all stocks from one response, without keeping them in memory.
+//!
+//! The response goes to a scratch file first. A server would not wait for a slow reader of our output, such as a pager.
+
+use std::io::{self, Read, Seek, Write};
+
+use anyhow::{Context, Result, bail};
+use bazaar_protocol::{api::StockView, limits::PAGE_STOCKS_MAX};
+use serde::de::{DeserializeOwned, IgnoredAny};
+use serde_json::Deserializer;
+use stock_bazaar::Failure;
+use tempfile::SpooledTempFile;
+
+use crate::scratch_file;
+
+/// The longest JSON value that can be read. A stock has a few hundred bytes.
+const VALUE_BYTES_MAX: usize = 64 * 1024;
+
+/// A response of the form `{"data": [STOCK, ...]}`.
+pub struct SavedStocks {
+    file: SpooledTempFile,
+    /// The first error in writing the file.
+    written: io::Result<()>,
+    /// The next bytes of the file, of which those before `start` have been parsed.
+    buffer: Vec<u8>,
+    start: usize,
+    is_at_end: bool,
+}
+
+impl Default for SavedStocks {
+    fn default() -> Self {
+        Self { file: scratch_file(), written: Ok(()), buffer: Vec::new(), start: 0, is_at_end: false }
+    }
+}
+
+impl SavedStocks {
+    /// Saves the next part of the response.
+    pub fn save(&mut self, chunk: &[u8]) {
+        if self.written.is_ok() {
+            self.written = self.file.write_all(chunk);
+        }
+    }
+
+    /// Calls `take` with one page after the other of the stocks whose names start with `prefix`, until it returns `false`.
+    pub fn read(mut self, prefix: &str, take: &mut dyn FnMut(&[StockView]) -> bool) -> Result<()> {
+        let written = std::mem::replace(&mut self.written, Ok(()));
+        written.and_then(|()| self.file.rewind()).context("cannot write a temporary file; check TMPDIR")?;
+        self.expect(b'{')?;
+        while self.field()? != "data" {
+            self.value::<IgnoredAny>()?;
+            self.expect(b',')?;
+        }
+        self.expect(b'[')?;
+        let mut page = Vec::new();
+        let mut is_over = self.skip(b']')?;
+        while !is_over {
+            let stock: StockView = self.value()?;
+            if stock.name.as_bytes().starts_with(prefix.as_bytes()) {
+                page.push(stock);
+            }
+            is_over = self.skip(b']')?;
+            if !is_over {
+                self.expect(b',')?;
+            }
+            if is_over || page.len() == PAGE_STOCKS_MAX {
+                is_over |= !take(&page);
+                page.clear();
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads the name of a field, and its colon.
+    fn field(&mut self) -> Result<String> {
+        let name = self.value()?;
+        self.expect(b':').map(|()| name)
+    }
+
+    fn value<T: DeserializeOwned>(&mut self) -> Result<T> {
+        let mut values = Deserializer::from_slice(self.rest()?).into_iter();
+        let value = values.next().unwrap_or_else(|| Err(serde::de::Error::custom("it ends early")));
+        let length = values.byte_offset();
+        self.start += length;
+        Ok(value.map_err(invalid)?)
+    }
+
+    fn expect(&mut self, sign: u8) -> Result<()> {
+        if !self.skip(sign)? {
+            bail!(invalid(format!("expected '{}'", char::from(sign))));
+        }
+        Ok(())
+    }
+
+    /// Reads this sign if it is next, and returns whether it was.
+    fn skip(&mut self, sign: u8) -> Result<bool> {
+        let after = self.rest()?.trim_ascii_start().strip_prefix(&[sign]).map(<[u8]>::len);
+        self.start = after.map_or(self.start, |after| self.buffer.len() - after);
+        Ok(after.is_some())
+    }
+
+    /// The bytes that have not been parsed: enough for any value, unless the file ends.
+    fn rest(&mut self) -> io::Result<&[u8]> {
+        if !self.is_at_end && self.buffer.len() - self.start < VALUE_BYTES_MAX {
+            self.buffer.drain(..std::mem::take(&mut self.start));
+            let wanted = 4 * VALUE_BYTES_MAX;
+            self.is_at_end = (&mut self.file).take(wanted as u64).read_to_end(&mut self.buffer)? < wanted;
+        }
+        Ok(&self.buffer[self.start..])
+    }
+}
+
+fn invalid(why: impl std::fmt::Display) -> Failure {
+    Failure::Broken(format!("invalid response: {why}"))
+}
