@@ -65,6 +65,8 @@ int fdatasync(int file) { return fsync(file); }
 /* RocksDB would reserve far more than a run writes. */
 int fallocate(int file, int mode, off_t offset, off_t length) { return 0; }
 
+int fallocate64(int file, int mode, off64_t offset, off64_t length) { return 0; }
+
 static bool is_in_data_directory(int file) {
     char link[64], path[4096] = "";
     const char *data = getenv("SHIM_DATA");
