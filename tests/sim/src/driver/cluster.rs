@@ -111,6 +111,7 @@ pub(super) struct Cluster<'a> {
     /// A replica that waits with an empty data directory until it is added.
     pub(super) spare: Node,
     pub(super) kept_entries: u64,
+    prefers_highest_id: bool,
     /// How long frontends retry a request.
     pub(super) deadline: Duration,
     pub(super) shim: Shim,
@@ -130,11 +131,13 @@ impl<'a> Cluster<'a> {
         let kept_entries = dice.random(20..60);
         // With the default of 10 seconds, few faults last long enough for a request to fail.
         let deadline_ms = dice.pick(&[4_200, 4_200, 10_000]);
+        let snapshot_every = dice.random(5..60);
+        let preference = dice.pick(&["none", "none", "highest-id"]);
         let settings = [
             format!("frontend.trade_deadline_ms = {deadline_ms}"),
-            format!("raft.snapshot_every_entries = {}", dice.random(5..60)),
+            format!("raft.snapshot_every_entries = {snapshot_every}"),
             format!("raft.log_kept_entries = {kept_entries}"),
-            format!("raft.leader_preference = '{}'", dice.pick(&["none", "none", "highest-id"])),
+            format!("raft.leader_preference = '{preference}'"),
             format!("frontend.cache_size = {}", dice.pick(&[2, 100, 100])),
         ];
         context.tell(format_args!("{size} replicas, {}", settings.join(", ")));
@@ -151,6 +154,7 @@ impl<'a> Cluster<'a> {
             replicas: (1..=size).map(Node::Replica).collect(),
             spare: Node::Replica(size + 1),
             kept_entries,
+            prefers_highest_id: preference == "highest-id",
             deadline: Duration::from_millis(deadline_ms),
             shim: Shim::install(Path::new("."))?,
             client: client.default_headers(headers).build()?,
@@ -304,6 +308,11 @@ impl<'a> Cluster<'a> {
         let healths = self.healths.borrow();
         let leaders = healths.iter().filter(|(_, (health, responds))| *responds && health.role == Role::Leader);
         leaders.max_by_key(|(_, (health, _))| health.term).map(|(node, _)| *node).filter(|node| *node != self.spare)
+    }
+
+    /// Whether the configuration alone explains that the leadership has moved between these replicas.
+    pub(super) fn prefers(&self, successor: Node, leader: Node) -> bool {
+        self.prefers_highest_id && successor > leader
     }
 
     pub(super) fn check_no_panic(&self) -> Result<()> {

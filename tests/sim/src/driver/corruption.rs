@@ -77,13 +77,15 @@ impl Injection<'_> {
         Ok(())
     }
 
-    /// The replicas rewrite the files from memory. That takes a moment, during which they must not fail.
+    /// The replicas rewrite the files from memory. That takes a moment, during which they must not fail. A replica that
+    /// still hangs in an fsync can begin only afterwards.
     pub(super) async fn delete_logs(&self) -> Result<()> {
         let replicas = &self.cluster.replicas;
         let Some(_claim) = self.faults.claim(replicas, &[Resource::Process, Resource::Processor, Resource::Disk])
         else {
             return Ok(());
         };
+        let rewritten_at = self.context.now() + self.faults.slow_syncs_left() + Duration::from_secs(1);
         sleep(Duration::from_secs(1)).await;
         for replica in replicas {
             let runs = self.cluster.observe(*replica).await.is_some_and(|health| health.ready);
@@ -96,7 +98,7 @@ impl Injection<'_> {
             }
             self.note(Fault::DeletedLogs, replica);
         }
-        sleep(Duration::from_secs(1)).await;
+        sleep(rewritten_at.saturating_sub(self.context.now()).max(Duration::from_secs(1))).await;
         Ok(())
     }
 }

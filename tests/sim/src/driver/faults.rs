@@ -23,6 +23,8 @@ use super::{
 use crate::kernel::call::{Call, Impairment, Setting, Signal};
 
 pub(super) const HEALTHY_SYNC: Duration = Duration::from_micros(500);
+/// The mean time of an fsync on the slowest disk. A single one can take half as long again.
+const SLOWEST_SYNC: Duration = Duration::from_secs(8);
 /// How long a process may take to notice a disk failure.
 const EXIT_DELAY_MAX: Duration = Duration::from_secs(10);
 
@@ -158,6 +160,14 @@ impl<'a> Faults<'a> {
 
     pub(super) fn have_ended(&self) -> bool {
         self.in_use.borrow().is_empty()
+    }
+
+    /// For how much longer an fsync may hang that began on a slow disk. Call this while no disk is slow.
+    pub(super) fn slow_syncs_left(&self) -> Duration {
+        let now = self.context.now();
+        let periods = self.periods.borrow();
+        let ends = periods.iter().filter(|period| period.fault == Fault::SlowDisk).map(|period| period.ended.min(now));
+        ends.max().map_or(Duration::ZERO, |end| (end + SLOWEST_SYNC * 3 / 2).saturating_sub(now))
     }
 
     /// Keeps the current faults from ending during `work`.
@@ -371,7 +381,7 @@ impl Injection<'_> {
     }
 
     async fn slow_disks(&self) -> Result<()> {
-        let time = Duration::from_millis(self.dice.pick(&[10, 50, 300, 8_000]));
+        let time = Duration::from_millis(self.dice.pick(&[10, 50, 300, SLOWEST_SYNC.as_millis() as u64]));
         let slowing = self.pick_replicas().into_iter().map(|node| {
             let calls = [time, HEALTHY_SYNC].map(|time| Call::Set(node.host(), Setting::SyncTime(time)));
             self.between(Fault::SlowDisk, node, Resource::Disk, format!(", {time:?} per fsync"), calls)

@@ -10,7 +10,7 @@ use super::{
     cluster::{Cluster, FRONTENDS, Node, bazaar},
     dice::Dice,
     faults::HEALTHY_SYNC,
-    rules::{calms_down, first_json, frontends_become_ready, readiness},
+    rules::{calms_down, find_leader, first_json, frontends_become_ready, readiness},
 };
 use crate::kernel::call::{Call, Host, Impairment, Setting, Signal};
 
@@ -98,11 +98,22 @@ pub(super) async fn a_starting_frontend_responds_to_probes(cluster: &Cluster<'_>
 pub(super) async fn only_a_cut_off_frontend_leaves_the_load_balancer(cluster: &Cluster<'_>, dice: &Dice) -> Result<()> {
     // A frontend that is still starting may fail the probe in an outage too.
     frontends_become_ready(cluster).await?;
+    let partition = dice.random(0..5);
+    // This ends, because each repetition has a leader with a higher id.
+    while !probes_fit_the_partition(cluster, partition).await? {
+        cluster.context.tell("  a preferred replica has taken over, so the partition is repeated");
+    }
+    cluster.context.count("probes in partitions", 1);
+    Ok(())
+}
+
+/// Returns false if the partition has missed its aim, because the leader that it cuts off no longer leads.
+async fn probes_fit_the_partition(cluster: &Cluster<'_>, partition: i32) -> Result<bool> {
     let (leader, _) = calms_down(cluster).await?;
     let [first, second] = FRONTENDS;
     let replicas = &cluster.replicas;
     let all_to = |others: &[Node]| replicas.iter().flat_map(|replica| links_between(*replica, others)).collect();
-    let (what, links, first_stays) = match dice.random(0..5) {
+    let (what, links, first_stays) = match partition {
         0 => ("the first frontend loses the leader", links_between(first, &[leader]), false),
         1 => ("the first frontend loses all replicas", links_between(first, replicas), false),
         2 => ("the first frontend is isolated", links_between(first, &cluster.nodes()), false),
@@ -117,7 +128,8 @@ pub(super) async fn only_a_cut_off_frontend_leaves_the_load_balancer(cluster: &C
         ensure!(probe.is_ok(), "{what}, and {second} leaves the load balancer: {probe:?}");
     }
     let probe = readiness(cluster, first, "").await;
-    ensure!(probe.is_ok() == first_stays, "{what}, and the probe of {first} gets {probe:?}");
-    cluster.context.count("probes in partitions", 1);
-    Call::Mend(0).send().await.map(drop)
+    let has_missed = partition == 0 && find_leader(cluster).await.is_some_and(|(now, _)| cluster.prefers(now, leader));
+    ensure!(has_missed || probe.is_ok() == first_stays, "{what}, and the probe of {first} gets {probe:?}");
+    Call::Mend(0).send().await?;
+    Ok(!has_missed)
 }

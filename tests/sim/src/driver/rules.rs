@@ -76,7 +76,7 @@ pub(super) async fn frontends_become_ready(cluster: &Cluster<'_>) -> Result<()> 
 }
 
 /// The leader and its term.
-async fn find_leader(cluster: &Cluster<'_>) -> Option<(Node, u64)> {
+pub(super) async fn find_leader(cluster: &Cluster<'_>) -> Option<(Node, u64)> {
     join_all(cluster.replicas.iter().map(|replica| cluster.observe(*replica))).await;
     cluster.leader().and_then(|leader| Some((leader, cluster.health(leader)?.term)))
 }
