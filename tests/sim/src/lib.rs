@@ -48,6 +48,12 @@ pub struct Run {
     pub directory: TempDir,
 }
 
+/// The seed with which the simulation or chaos starts. A run with a time limit is a search for new bugs, so it must not
+/// repeat the seeds of earlier runs.
+pub fn first_seed(given: Option<u64>, has_time_limit: bool) -> u64 {
+    given.unwrap_or_else(|| if has_time_limit { rand::random::<u32>().into() } else { 1 })
+}
+
 /// Runs one seed. `simulator` is the `bazaar-sim` binary.
 ///
 /// # Errors

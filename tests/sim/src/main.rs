@@ -23,6 +23,8 @@ use bazaar_sim::{Fault, Options, Run, Summary};
 use clap::Parser;
 use parking_lot::Mutex;
 
+const PROGRESS_EVERY: Duration = Duration::from_secs(60);
+
 /// Runs the real binaries under random faults, in virtual time. A seed reproduces a run exactly, given the same
 /// binaries and options. After a code change, it still draws the same faults.
 #[derive(Debug, Parser)]
@@ -31,9 +33,9 @@ struct Args {
     /// Run only this seed, print its faults, and keep the logs and data of its processes.
     #[arg(long, conflicts_with_all = ["first", "seeds", "minutes"])]
     seed: Option<u64>,
-    /// The first seed.
-    #[arg(long, default_value_t = 1, value_name = "SEED")]
-    first: u64,
+    /// The first seed [default: 1, or a random one with --minutes].
+    #[arg(long, value_name = "SEED")]
+    first: Option<u64>,
     /// The number of seeds.
     #[arg(long, default_value_t = 100, conflicts_with = "minutes")]
     seeds: u64,
@@ -85,14 +87,26 @@ fn simulate(args: &Args) -> Result<()> {
         use_one_core(0);
         return show(bazaar_sim::run(&simulator, &Options { seed, ..options })?);
     }
+    let first = bazaar_sim::first_seed(args.first, args.minutes.is_some());
+    print_line(format_args!("the first seed is {first}"));
     let totals = Mutex::new(Totals::default());
     let started = Instant::now();
+    let shown_at = Mutex::new(started);
+    let show_progress = || {
+        let mut shown_at = shown_at.lock();
+        if shown_at.elapsed() >= PROGRESS_EVERY {
+            *shown_at = Instant::now();
+            let Totals { passed, failed, .. } = *totals.lock();
+            let minutes = started.elapsed().as_secs() / 60;
+            print_line(format_args!("after {minutes} min: {passed} seeds passed, {failed} failed"));
+        }
+    };
     let next = AtomicU64::new(0);
     let next_seed = || {
         let count = next.fetch_add(1, Ordering::Relaxed);
         let has_time = args.minutes.map(|minutes| started.elapsed().as_secs() < 60 * u64::from(minutes));
         let goes_on = has_time.unwrap_or(count < args.seeds) && (args.keep_going || totals.lock().failed == 0);
-        goes_on.then(|| args.first.wrapping_add(count))
+        goes_on.then(|| first.wrapping_add(count))
     };
     let jobs = args.jobs.map_or_else(thread::available_parallelism, Ok)?.get();
     thread::scope(|scope| {
@@ -101,10 +115,12 @@ fn simulate(args: &Args) -> Result<()> {
             let options = &options;
             let totals = &totals;
             let next_seed = &next_seed;
+            let show_progress = &show_progress;
             scope.spawn(move || {
                 use_one_core(job);
                 while let Some(seed) = next_seed() {
                     run_seed(args, simulator, &Options { seed, ..options.clone() }, totals);
+                    show_progress();
                 }
             });
         }

@@ -29,12 +29,13 @@ const ROUND_MIN: Duration = Duration::from_secs(20);
 /// Each process runs in its own network namespace. This needs Linux, root, ip (iproute2) and nft (nftables).
 #[derive(Debug, Parser)]
 struct Arguments {
-    /// How long to run, in minutes.
-    #[arg(long, default_value_t = 1.0)]
-    minutes: f64,
-    /// Seed that selects the faults. Each three-minute round uses the next one.
-    #[arg(long, default_value_t = 1)]
-    seed: u64,
+    /// How long to run, in minutes [default: 1].
+    #[arg(long)]
+    minutes: Option<f64>,
+    /// Seed that selects the faults. Each three-minute round uses the next one [default: 1, or a random one with
+    /// --minutes].
+    #[arg(long)]
+    seed: Option<u64>,
     /// Only these kinds of faults, separated by commas.
     #[arg(long, value_delimiter = ',')]
     faults: Vec<Fault>,
@@ -54,6 +55,8 @@ async fn main() -> ExitCode {
 
 async fn run(arguments: Arguments) -> Result<()> {
     let Arguments { minutes, seed, faults, frontends, bin_dir } = arguments;
+    let seed = bazaar_sim::first_seed(seed, minutes.is_some());
+    let minutes = minutes.unwrap_or(1.0);
     ensure!(
         minutes > 0.0 && minutes < 100_000.0,
         "--minutes: expected a number above 0 and below 100000, got {minutes}"
