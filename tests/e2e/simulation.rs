@@ -10,7 +10,8 @@ use clap::ValueEnum;
 fn run(seed: u64) -> Run {
     let simulator = &binary("bazaar-sim");
     let bin_dir = simulator.parent().unwrap().to_owned();
-    let options = Options { seed, faults: Fault::value_variants().to_vec(), bin_dir, mutant: None };
+    let options =
+        Options { seed, faults: Fault::value_variants().to_vec(), skips_scenarios: false, bin_dir, mutant: None };
     bazaar_sim::run(simulator, &options).unwrap()
 }
 
@@ -72,7 +73,8 @@ fn nothing_runs_if_one_binary_ignores_the_preloaded_libraries() {
     }
     let compile = "echo 'int main() {}' | cc -static -x c -o bazaar-frontend -";
     assert!(Command::new("sh").args(["-c", compile]).current_dir(&bin_dir).status().unwrap().success());
-    let options = Options { seed: 1, faults: Vec::new(), bin_dir: bin_dir.path().into(), mutant: None };
+    let options =
+        Options { seed: 1, faults: Vec::new(), skips_scenarios: false, bin_dir: bin_dir.path().into(), mutant: None };
     let error = format!("{:#}", bazaar_sim::run(&binary("bazaar-sim"), &options).unwrap_err());
     assert!(error.contains("bazaar-frontend: it did not load runtime.so"), "{error}");
 }

@@ -45,6 +45,9 @@ struct Args {
     /// Inject these kinds of faults [default: each seed chooses some].
     #[arg(long, value_delimiter = ',', value_name = "KINDS")]
     faults: Vec<Fault>,
+    /// Leave out the arranged scenarios before and after the random faults, which makes a seed faster.
+    #[arg(long)]
+    skip_scenarios: bool,
     /// The number of seeds to run in parallel [default: the number of cores].
     #[arg(long)]
     jobs: Option<NonZeroUsize>,
@@ -82,7 +85,13 @@ fn simulate(args: &Args) -> Result<()> {
     let simulator = env::current_exe()?;
     let bin_dir = args.bin_dir.as_deref().or(simulator.parent()).context("cannot find the binary directory")?;
     let bin_dir = bin_dir.canonicalize().with_context(|| format!("cannot find {}", bin_dir.display()))?;
-    let options = Options { seed: 0, faults: args.faults.clone(), bin_dir, mutant: args.mutant.clone() };
+    let options = Options {
+        seed: 0,
+        faults: args.faults.clone(),
+        skips_scenarios: args.skip_scenarios,
+        bin_dir,
+        mutant: args.mutant.clone(),
+    };
     if let Some(seed) = args.seed {
         use_one_core(0);
         return show(bazaar_sim::run(&simulator, &Options { seed, ..options })?);
@@ -143,6 +152,7 @@ fn run_seed(args: &Args, simulator: &Path, options: &Options, totals: &Mutex<Tot
     totals.failed += 1;
     let mut command = format!("scripts/check/simulate --seed {}", options.seed);
     command.extend(args.faults.iter().map(|fault| format!(" --faults {fault}")));
+    command.extend(args.skip_scenarios.then_some(" --skip-scenarios"));
     command.extend(args.bin_dir.iter().map(|directory| format!(" --bin-dir {}", directory.display())));
     command.extend(args.mutant.iter().map(|mutant| format!(" --mutant {mutant}")));
     print_line(format_args!("{failure}\n  reproduce with: {command}"));

@@ -23,7 +23,7 @@ const HARMLESS: [Fault; 4] = [Fault::Backup, Fault::Restore, Fault::ClockDrift, 
 /// A client that gives up sooner cannot expect a response.
 const PATIENCE_MIN: Duration = Duration::from_secs(2);
 
-/// Returns only if a replica finds corruption in a part of its files that no fault touched.
+/// Returns only if a replica gives up a part of its files that no fault has damaged.
 pub(super) async fn watch_repairs(faults: &Faults<'_>) -> Result<()> {
     loop {
         for node in faults.cluster.replicas.iter().chain([&faults.cluster.spare]) {
@@ -34,7 +34,12 @@ pub(super) async fn watch_repairs(faults: &Faults<'_>) -> Result<()> {
 }
 
 fn check_repairs(faults: &Faults<'_>, node: Node) -> Result<()> {
-    let harm = faults.harm.borrow();
+    let mut harm = faults.harm.borrow_mut();
+    // A replica cannot tell so long an outage from a bad block. Its clock can be 4 % fast.
+    let unreadable_for = faults.unreadable.borrow().total(node, faults.context.now());
+    if unreadable_for >= faults.cluster.repair_delay.mul_f64(0.9) && !harm.logs.contains(&node) {
+        harm.logs.push(node);
+    }
     for entry in fs::read_dir(node.data()).into_iter().flatten() {
         // A repair moves the corrupt part into a subdirectory, and the file with the reason last.
         let directory = entry?.path();

@@ -58,6 +58,8 @@ pub(super) struct Clients<'a> {
     basket_max: Cell<u64>,
     /// The `since` of a count, from the last lookup of each stock.
     readings: RefCell<BTreeMap<String, Value>>,
+    /// The clients' pauses are this many times as long as usual.
+    slowness: Cell<u32>,
     is_stopped: Cell<bool>,
 }
 
@@ -77,6 +79,7 @@ impl<'a> Clients<'a> {
             streamed_event: Cell::new(0),
             basket_max: Cell::new(u64::MAX),
             readings: RefCell::default(),
+            slowness: Cell::new(1),
             is_stopped: Cell::new(false),
         }
     }
@@ -91,6 +94,11 @@ impl<'a> Clients<'a> {
 
     pub(super) fn stop(&self) {
         self.is_stopped.set(true);
+    }
+
+    /// Makes the clients send fewer requests, so that a long wait costs little CPU time.
+    pub(super) fn slow_down(&self, is_slow: bool) {
+        self.slowness.set(if is_slow { 20 } else { 1 });
     }
 
     /// Whether any frontend accepts a new trade.
@@ -145,7 +153,7 @@ impl<'a> Clients<'a> {
             body["reference"] = json!(format!("{KEYLESS}{}", self.new_key()));
             let request = self.cluster.client.post(self.dice.pick(&FRONTENDS).url() + path).json(&body);
             self.send(request.timeout(PATIENT_TIMEOUT)).await?;
-            sleep(self.dice.millis(0..300)).await;
+            sleep(self.dice.millis(0..300) * self.slowness.get()).await;
         }
         Ok(())
     }
@@ -203,7 +211,7 @@ impl<'a> Clients<'a> {
             } else {
                 self.read(&self.choose_read()).await?;
             }
-            sleep(self.dice.millis(0..120)).await;
+            sleep(self.dice.millis(0..120) * self.slowness.get()).await;
         }
         Ok(())
     }

@@ -24,7 +24,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::Context;
+use super::{Context, Fault};
 use crate::{
     kernel::call::{Call, Exit, Host, Program, Signal},
     shim::Shim,
@@ -43,12 +43,12 @@ const TOKEN: &str = "secret";
 const PANIC: &str = "panicked at";
 /// The exit code of a replica whose disk has failed.
 const DISK_FAILED: i32 = 70;
-/// Matches systemd.
-const RESTART_PAUSE: Duration = Duration::from_secs(1);
+/// How long a replica must keep a file that it cannot read, unless its configuration says otherwise.
+const DEFAULT_REPAIR_DELAY: Duration = Duration::from_secs(600);
+/// With the default, a run with a bad block would do little else than wait.
+const SHORT_REPAIR_DELAY: Duration = Duration::from_secs(10);
 /// Far fewer entries than [`Cluster::kept_entries`] are committed in this time.
 const OBSERVE_EVERY: Duration = Duration::from_millis(250);
-/// A process that takes longer to stop after SIGTERM is killed, as under systemd.
-const STOP_MAX: Duration = Duration::from_secs(30);
 /// A command that runs for longer counts as hung. Some have longer timeouts, but only for far more data than a run has.
 const COMMAND_MAX: Duration = Duration::from_secs(300);
 
@@ -72,6 +72,26 @@ impl Node {
     /// The URL of a replica's admin listener, or of the client listener.
     pub(super) fn url(self) -> String {
         format!("https://{}:{}", self.host().ip(), if matches!(self, Self::Replica(_)) { 16026 } else { 8080 })
+    }
+
+    /// The numbers in a setting of the process's systemd unit. The simulation supervises it in the same way.
+    fn unit_setting(self, name: &str) -> impl Iterator<Item = u64> {
+        let unit = match self {
+            Self::Replica(_) => include_str!("../../../../deploy/systemd/bazaar-order-raft@.service"),
+            Self::Catalog => include_str!("../../../../deploy/systemd/bazaar-catalog.service"),
+            Self::Frontend(_) => include_str!("../../../../deploy/systemd/bazaar-frontend.service"),
+        };
+        let values = unit.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('='));
+        values.expect("each unit has it").split(' ').map(|value| value.parse().expect("it is a plain number"))
+    }
+
+    fn unit_time(self, name: &str) -> Duration {
+        Duration::from_secs(self.unit_setting(name).sum())
+    }
+
+    /// While this file exists, the process may restart itself because it cannot read its disk.
+    fn unreadable_file(self) -> PathBuf {
+        format!("{self}.unreadable").into()
     }
 
     /// Relative to the run's directory, so that no message depends on its name.
@@ -100,6 +120,8 @@ struct Supervised {
     running: Mutex<()>,
     /// A disk fault explains an exit until this time.
     may_exit_until: Cell<Duration>,
+    /// A process that started before this time may have had an I/O error. RocksDB reports one only at its next write.
+    had_errors_until: Cell<Duration>,
     /// Whether a fault has told the running process to stop.
     is_stopping: Cell<bool>,
 }
@@ -114,6 +136,8 @@ pub(super) struct Cluster<'a> {
     prefers_highest_id: bool,
     /// How long frontends retry a request.
     pub(super) deadline: Duration,
+    /// How long replicas wait for a file that they cannot read.
+    pub(super) repair_delay: Duration,
     pub(super) shim: Shim,
     /// With the operator's certificate and a token.
     pub(super) client: Client,
@@ -133,13 +157,18 @@ impl<'a> Cluster<'a> {
         let deadline_ms = dice.pick(&[4_200, 4_200, 10_000]);
         let snapshot_every = dice.random(5..60);
         let preference = dice.pick(&["none", "none", "highest-id"]);
-        let settings = [
+        let mut settings = vec![
             format!("frontend.trade_deadline_ms = {deadline_ms}"),
             format!("raft.snapshot_every_entries = {snapshot_every}"),
             format!("raft.log_kept_entries = {kept_entries}"),
             format!("raft.leader_preference = '{preference}'"),
             format!("frontend.cache_size = {}", dice.pick(&[2, 100, 100])),
         ];
+        let mut repair_delay = DEFAULT_REPAIR_DELAY;
+        if context.kinds.contains(&Fault::BadBlock) {
+            repair_delay = SHORT_REPAIR_DELAY;
+            settings.push(format!("raft.unreadable_repair_delay_ms = {}", repair_delay.as_millis()));
+        }
         context.tell(format_args!("{size} replicas, {}", settings.join(", ")));
         write_files(&settings.join("\n"), size)?;
         let hosts = FRONTENDS.map(|frontend| format!("--host={}", frontend.host().ip())).join(" ");
@@ -156,6 +185,7 @@ impl<'a> Cluster<'a> {
             kept_entries,
             prefers_highest_id: preference == "highest-id",
             deadline: Duration::from_millis(deadline_ms),
+            repair_delay,
             shim: Shim::install(Path::new("."))?,
             client: client.default_headers(headers).build()?,
             log: CommittedLog::default(),
@@ -179,22 +209,30 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// Restarts a process whenever it exits. Returns only if no fault explains its exit.
+    /// Restarts a process whenever it exits. Returns only if no fault explains its exit, or if systemd would not
+    /// restart it.
     pub(super) async fn supervise(&self, node: Node) -> Result<()> {
         let supervised = &self.supervised[&node];
         let mut is_first = node != self.spare;
         loop {
             let running = supervised.running.lock().await;
             supervised.is_stopping.set(false);
+            let started = self.context.now();
             let exit = self.program(node, is_first)?.run().await?;
             is_first = false;
             drop(running);
             match exit {
                 Exit::Killed => {}
                 Exit::Code(0) if supervised.is_stopping.get() => {}
-                Exit::Code(1 | DISK_FAILED) if self.context.now() < supervised.may_exit_until.get() => {
+                Exit::Code(code @ (1 | DISK_FAILED))
+                    if self.context.now() < supervised.may_exit_until.get()
+                        || started < supervised.had_errors_until.get() =>
+                {
                     self.context.tell(format_args!("{node} {exit}"));
-                    sleep(RESTART_PAUSE).await;
+                    let is_final = node.unit_setting("RestartPreventExitStatus").any(|listed| listed == code as u64);
+                    ensure!(!is_final, "{node} {exit}, after which systemd leaves it to an operator");
+                    self.context.count("exits after disk errors", 1);
+                    sleep(node.unit_time("RestartSec")).await;
                 }
                 _ => {
                     let log = fs::read_to_string(format!("{node}.log"))?;
@@ -251,7 +289,7 @@ impl<'a> Cluster<'a> {
             restart_reasons: ["CORRUPT", "CORRUPT_STATE"]
                 .map(|file| node.data().join(file))
                 .into_iter()
-                .chain([RESTORING_FILE.into()])
+                .chain([RESTORING_FILE.into(), node.unreadable_file()])
                 .collect(),
         })
     }
@@ -260,7 +298,7 @@ impl<'a> Cluster<'a> {
     pub(super) async fn stop(&self, node: Node, mut signal: Signal) -> Result<Down<'_>> {
         // The lock is fair, so this acquires it before the supervisor can reacquire it.
         let mut down = pin!(self.supervised[&node].running.lock());
-        let deadline = self.context.now() + STOP_MAX;
+        let deadline = self.context.now() + node.unit_time("TimeoutStopSec");
         let mut pause = Duration::ZERO;
         loop {
             if let Ok(down) = timeout(pause, &mut down).await {
@@ -280,6 +318,17 @@ impl<'a> Cluster<'a> {
     /// Allows a process to exit because of its disk, for this long from now on.
     pub(super) fn allow_exit(&self, node: Node, time: Duration) {
         self.supervised[&node].may_exit_until.set(self.context.now().saturating_add(time));
+    }
+
+    /// Records that calls to the disk of `node` begin or cease to fail.
+    pub(super) fn note_disk_errors(&self, node: Node, begin: bool) -> Result<()> {
+        self.supervised[&node].had_errors_until.set(if begin { Duration::MAX } else { self.context.now() });
+        self.allow_restarts(node)
+    }
+
+    /// From now on, a replica may restart itself to wait for its disk.
+    pub(super) fn allow_restarts(&self, node: Node) -> Result<()> {
+        Ok(fs::write(node.unreadable_file(), "")?)
     }
 
     pub(super) async fn keep_observing(&self, node: Node) {

@@ -114,21 +114,25 @@ pub(super) struct Damage {
     pub(super) shortens_log: bool,
 }
 
-/// Flips a bit of one file in these parts of a data directory, or truncates or deletes it.
-pub(super) fn corrupt_a_file(dice: &Dice, node: Node, parts: &[&str]) -> Result<Option<Damage>> {
-    const LAST_RECORDS_BYTES: u64 = 512;
+/// One of the files in these parts of a data directory that are not empty.
+pub(super) fn pick_a_file(dice: &Dice, node: Node, parts: &[&str]) -> Option<PathBuf> {
     let data = node.data();
     let mut candidates: Vec<PathBuf> = files(&data).unwrap_or_default();
     candidates.retain(|file| parts.iter().any(|part| file.starts_with(data.join(part))));
     candidates.retain(|file| used_length(file).is_ok_and(|length| length > 0));
-    // Most bytes of a real replica are in such files.
+    // Most bytes of a real replica are in such files. Those that only a snapshot has are soon deleted, without being read.
     if !dice.one_in(3) {
         candidates.retain(|file| has_extension(file, "sst") || has_extension(file, "log"));
+        candidates.retain(|file| !file.starts_with(data.join("snapshots")));
     }
-    if candidates.is_empty() {
-        return Ok(None);
-    }
-    let path = dice.pick(&candidates);
+    (!candidates.is_empty()).then(|| dice.pick(&candidates))
+}
+
+/// Flips a bit of one file in these parts of a data directory, or truncates or deletes it.
+pub(super) fn corrupt_a_file(dice: &Dice, node: Node, parts: &[&str]) -> Result<Option<Damage>> {
+    const LAST_RECORDS_BYTES: u64 = 512;
+    let data = node.data();
+    let Some(path) = pick_a_file(dice, node, parts) else { return Ok(None) };
     let file = File::options().read(true).write(true).open(&path)?;
     let offset = (used_length(&path)? as f64 * dice.random(0.0..1.0)) as u64;
     let is_newest_log =

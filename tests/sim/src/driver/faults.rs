@@ -19,6 +19,7 @@ use super::{
     cluster::{Cluster, FRONTENDS, Node},
     corruption::Harm,
     dice::Dice,
+    disks::Unreadable,
 };
 use crate::kernel::call::{Call, Impairment, Setting, Signal};
 
@@ -58,6 +59,19 @@ pub enum Fault {
     FullDisk,
     /// Fsyncs fail.
     FailingSync,
+    /// Reads fail on some disks. Sometimes writes fail too.
+    FailingReads,
+    /// Reads are slow or hang on some disks.
+    SlowReads,
+    /// All writes fail on some disks.
+    FailingWrites,
+    /// One open, read, write, rename, link, unlink or mkdir fails on some disks.
+    FailingCall,
+    /// One block stays unreadable. The replicas then give up an unreadable file after ten seconds.
+    BadBlock,
+    /// Reads or writes fail or hang for up to minutes, several times. It happens before the other faults, and not
+    /// together with bad-block.
+    DiskOutage,
     /// A file of a replica's state is corrupted or deleted.
     CorruptState,
     /// A file of a replica's log or identity is corrupted or deleted.
@@ -82,6 +96,12 @@ pub enum Fault {
     ClockJump,
 }
 
+impl Fault {
+    /// The faults of a disk that damage no byte.
+    pub(super) const OF_SICK_DISKS: [Self; 6] =
+        [Self::FailingReads, Self::SlowReads, Self::FailingWrites, Self::FailingCall, Self::BadBlock, Self::DiskOutage];
+}
+
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.to_possible_value().expect("none is skipped").get_name())
@@ -104,6 +124,7 @@ pub(super) struct Faults<'a> {
     pub(super) clients: &'a Clients<'a>,
     pub(super) context: &'a Context,
     pub(super) harm: RefCell<Harm>,
+    pub(super) unreadable: RefCell<Unreadable>,
     /// Past and active faults.
     pub(super) periods: RefCell<Vec<Period>>,
     in_use: RefCell<BTreeSet<(Node, Resource)>>,
@@ -146,6 +167,7 @@ impl<'a> Faults<'a> {
             clients,
             context: cluster.context,
             harm: RefCell::default(),
+            unreadable: RefCell::default(),
             periods: RefCell::default(),
             in_use: RefCell::default(),
             link_faults: Cell::new(0),
@@ -260,6 +282,10 @@ impl Injection<'_> {
             Fault::SlowDisk => self.slow_disks().await,
             Fault::LowDisk => self.fill_disks().await,
             Fault::FullDisk | Fault::FailingSync => self.break_disk(fault, self.pick_replica()).await,
+            Fault::FailingReads | Fault::SlowReads | Fault::FailingWrites => self.sicken_disks(fault).await,
+            Fault::FailingCall => self.fail_a_call().await,
+            Fault::BadBlock => self.spoil_a_block(),
+            Fault::DiskOutage => Ok(()),
             Fault::CorruptState | Fault::CorruptLog | Fault::LostSnapshot => self.corrupt(fault).await,
             Fault::DeletedLogs => self.delete_logs().await,
             Fault::NewMachine if dice.one_in(3) => self.replace_catalog().await,
@@ -372,7 +398,7 @@ impl Injection<'_> {
     }
 
     /// At least one.
-    fn pick_replicas(&self) -> Vec<Node> {
+    pub(super) fn pick_replicas(&self) -> Vec<Node> {
         let first = self.pick_replica();
         let rarity = self.dice.random(1..4);
         let mut nodes = self.cluster.replicas.clone();

@@ -1,7 +1,7 @@
 //! The test that runs inside the simulation. A run has these phases:
 //!
 //! 1. A cluster starts, with TLS and a token. The seed chooses its size and settings, and the kinds of faults.
-//! 2. Clients trade, at first without faults or through a single failover. Then faults start and end, several at a
+//! 2. Clients trade, at first through arranged scenarios with one fault each. Then faults start and end, several at a
 //!    time.
 //! 3. The current faults persist while [`rules`] checks that trades continue if they must, and that the status is
 //!    accurate.
@@ -9,13 +9,16 @@
 //!
 //! Throughout, every failure must be explained by an injected fault; see [`causes`].
 
+mod aftermath;
 mod causes;
 mod clients;
 mod cluster;
 mod corruption;
 mod dice;
+mod disks;
 mod faults;
 mod operator;
+mod outages;
 mod reports;
 mod restore;
 mod rollback;
@@ -53,6 +56,8 @@ pub struct Options {
     pub seed: u64,
     /// If this is empty, the seed chooses.
     pub faults: Vec<Fault>,
+    /// Whether to leave out the arranged scenarios before and after the random faults.
+    pub skips_scenarios: bool,
     /// The directory with the four binaries, as an absolute path.
     pub bin_dir: PathBuf,
     /// A mutant from `tests/mutants.patch`.
@@ -86,6 +91,8 @@ impl fmt::Display for Summary {
 /// State shared by all parts of the driver, which run on one thread.
 struct Context {
     options: Options,
+    /// The kinds of faults in this run.
+    kinds: Vec<Fault>,
     started: Instant,
     /// How many commands the operator has run.
     commands: Cell<u64>,
@@ -116,7 +123,9 @@ pub fn drive(options: &str) -> Result<()> {
     ensure!(crate::kernel::is_in_control(), "the driver is not simulated, and would use the real network");
     let options: Options = serde_json::from_str(options)?;
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
-        let context = Context { options, started: Instant::now(), commands: Cell::new(0), summary: RefCell::default() };
+        let kinds = choose_kinds(&options);
+        let context =
+            Context { options, kinds, started: Instant::now(), commands: Cell::new(0), summary: RefCell::default() };
         let cluster = Cluster::prepare(&context).await?;
         let clients = Clients::new(&cluster);
         let faults = Faults::new(&cluster, &clients);
@@ -134,12 +143,23 @@ pub fn drive(options: &str) -> Result<()> {
     })
 }
 
+/// Omitting some kinds finds more bugs than always using all of them ("Swarm Testing", Groce et al., 2012).
+fn choose_kinds(options: &Options) -> Vec<Fault> {
+    let dice = Dice::new(options.seed, "kinds");
+    let mut kinds = options.faults.clone();
+    while kinds.is_empty() {
+        let rarity = dice.random(2..6);
+        kinds.extend(Fault::value_variants().iter().filter(|_| dice.one_in(rarity)));
+    }
+    kinds
+}
+
 async fn run(cluster: &Cluster<'_>, clients: &Clients<'_>, faults: &Faults<'_>) -> Result<()> {
     let context = cluster.context;
     rules::starts(cluster, clients).await?;
     // This needs a quiet moment, so it comes before the clients start.
     let dice = context.dice("transfer");
-    if dice.one_in(4) {
+    if dice.one_in(4) && !context.options.skips_scenarios {
         faults.arrange(Fault::SlowDisk, rules::survives_a_transfer_to_a_slow_disk(cluster, clients, &dice)).await?;
     }
     let started = context.now();
@@ -157,20 +177,30 @@ async fn run(cluster: &Cluster<'_>, clients: &Clients<'_>, faults: &Faults<'_>) 
     sleep(PEACE).await;
     causes::check_errors(faults, started, healed)?;
     let model = rules::oracle_agrees(cluster, clients).await?;
+    disks::count_effects(cluster)?;
     if healed.is_some() {
+        if context.kinds.iter().any(|kind| Fault::OF_SICK_DISKS.contains(kind)) {
+            aftermath::nothing_is_left(faults).await?;
+        }
         rules::replicas_agree(cluster, clients, &model).await?;
         if context.summary.borrow().faults.contains_key(&Fault::Restore) {
             return restore::survives_interruptions(cluster, &context.dice("restore")).await;
         }
-        rules::survives_a_disaster(cluster, &model).await?;
+        if !context.options.skips_scenarios {
+            rules::survives_a_disaster(cluster, &model).await?;
+        }
     }
     Ok(())
 }
 
-/// Returns whether the cluster has healed. If not, the faults have destroyed more than it can repair.
-async fn disturb(cluster: &Cluster<'_>, clients: &Clients<'_>, faults: &Faults<'_>) -> Result<bool> {
+/// Runs some of the scenarios in which the driver knows exactly what must happen.
+async fn arrange_scenarios(
+    cluster: &Cluster<'_>,
+    clients: &Clients<'_>,
+    faults: &Faults<'_>,
+    dice: &Dice,
+) -> Result<()> {
     let context = cluster.context;
-    let dice = context.dice("faults");
     if dice.one_in(3) {
         rules::fails_over(cluster).await?;
     }
@@ -194,22 +224,34 @@ async fn disturb(cluster: &Cluster<'_>, clients: &Clients<'_>, faults: &Faults<'
     if context.dice("large packets").one_in(4) {
         faults.arrange(Fault::Cut, rules::replaces_a_leader_that_cannot_commit(cluster, clients)).await?;
     }
+    Ok(())
+}
+
+/// Returns whether the cluster has healed. If not, the faults have destroyed more than it can repair.
+async fn disturb(cluster: &Cluster<'_>, clients: &Clients<'_>, faults: &Faults<'_>) -> Result<bool> {
+    let context = cluster.context;
+    let dice = context.dice("faults");
+    if !context.options.skips_scenarios {
+        arrange_scenarios(cluster, clients, faults, &dice).await?;
+    }
     sleep(PEACE).await;
-    // Omitting some kinds finds more bugs than always using all of them ("Swarm Testing", Groce et al., 2012).
-    let mut kinds = context.options.faults.clone();
-    while kinds.is_empty() {
-        let rarity = dice.random(2..6);
-        kinds.extend(Fault::value_variants().iter().filter(|_| dice.one_in(rarity)));
+    let kinds = &context.kinds;
+    // After the short delay for bad blocks, a long outage would rightly use up the repairs that other faults need.
+    if kinds.contains(&Fault::DiskOutage) && !kinds.contains(&Fault::BadBlock) {
+        let dice = context.dice("outages");
+        faults.arrange(Fault::DiskOutage, outages::survives_a_storage_incident(faults, &dice)).await?;
     }
     let pause_max = dice.pick(&[300, 600, 1_200]);
     context.tell(format_args!("faults: {}", kinds.iter().map(Fault::to_string).collect::<Vec<_>>().join(", ")));
 
     let (begin, mut begun) = tokio::sync::mpsc::unbounded_channel();
     let phases = async move {
-        for _ in 0..ROUNDS {
+        // That fault is over already.
+        let rounds = if *kinds == [Fault::DiskOutage] { 0 } else { ROUNDS };
+        for _ in 0..rounds {
             let mut elapsed = Duration::ZERO;
             while elapsed < ROUND {
-                begin.send((dice.pick(&kinds), dice.fork())).expect("the receiver outlives the phases");
+                begin.send((dice.pick(kinds), dice.fork())).expect("the receiver outlives the phases");
                 let pause = dice.millis(0..pause_max);
                 sleep(pause).await;
                 elapsed += pause;

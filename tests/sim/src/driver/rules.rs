@@ -19,16 +19,16 @@ use super::{
 };
 use crate::kernel::call::{Call, Impairment, Setting, Signal};
 
-const POLL_PAUSE: Duration = Duration::from_secs(1);
+pub(super) const POLL_PAUSE: Duration = Duration::from_secs(1);
 /// Half of the shortest election timeout.
 const FAILOVER_MAX: Duration = Duration::from_millis(150);
 /// How long trades may pause while enough machines are healthy.
-const RESUME_MAX: Duration = Duration::from_secs(30);
+pub(super) const RESUME_MAX: Duration = Duration::from_secs(30);
 /// How long a failed leadership transfer may block trades.
 const TRANSFER_PAUSE_MAX: Duration = Duration::from_secs(3);
 /// How many terms a failover may take, allowing for occasional split votes.
 const ELECTIONS_MAX: u64 = 3;
-const HEAL_MAX: Duration = Duration::from_secs(90);
+pub(super) const HEAL_MAX: Duration = Duration::from_secs(90);
 /// How long a one-second hold may stay open. Leaders can change, and their clocks differ by up to two seconds.
 const EXPIRY_MAX: Duration = Duration::from_secs(4);
 /// The status may lag behind, but must not contradict the trades this many times in a row.

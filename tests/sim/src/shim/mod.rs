@@ -9,6 +9,7 @@
 //! write-ahead files of the Raft log are overwritten, so they also lose a random subset of their unsynced sectors. Files that
 //! were removed or replaced do not come back.
 
+mod disk;
 mod power;
 
 use std::{
@@ -22,17 +23,11 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use rand::rngs::StdRng;
 
+pub use self::disk::Reads;
+pub(crate) use self::disk::{Effect, FileCall, Writes};
 pub use self::power::{Lost, files, is_write_ahead, used_length};
 
 const LIBRARY: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/shim.so"));
-
-/// What happens to the reads of a process. The text selects the files whose paths in its data directory contain it.
-#[derive(Debug, Clone, Copy)]
-pub enum Reads<'a> {
-    Work,
-    Fail(&'a str),
-    Hang(&'a str),
-}
 
 /// A directory with the library, and with the control files of each process (see `preload/shim.c`).
 #[derive(Debug)]
@@ -69,8 +64,8 @@ impl Shim {
     pub fn variables(&self, process: impl Display + Copy, data: &Path) -> Result<[String; 3]> {
         let directory = self.controls(process);
         fs::create_dir_all(&directory)?;
-        for mapped in ["clock", "reads"].map(|name| directory.join(name)).into_iter().filter(|file| !file.exists()) {
-            fs::write(mapped, [0; 16])?;
+        for mapped in ["clock", "disk"].map(|name| directory.join(name)).into_iter().filter(|file| !file.exists()) {
+            fs::write(mapped, [0; 128])?;
         }
         let set = |name: &str, path: &Path| format!("{name}={}", path.display());
         let preload = set("LD_PRELOAD", &self.library());
@@ -106,19 +101,6 @@ impl Shim {
     /// Sets or clears a process's fsync delay.
     pub fn slow_syncs(&self, process: impl Display + Copy, milliseconds: Option<u64>) -> Result<()> {
         self.set_control(process, "slow", milliseconds.map(|it| it.to_string()).as_deref())
-    }
-
-    /// Makes a process's reads fail or hang, or work again.
-    pub fn set_reads(&self, process: impl Display + Copy, reads: Reads<'_>) -> Result<()> {
-        let control = OpenOptions::new().write(true).open(self.controls(process).join("reads"))?;
-        let (letter, text) = match reads {
-            Reads::Work => return Ok(control.write_all_at(&[0], 0)?),
-            Reads::Fail(text) => (b'f', text),
-            Reads::Hang(text) => (b'h', text),
-        };
-        // The letter comes last, because it turns the fault on.
-        control.write_all_at(format!("{text}\0").as_bytes(), 1)?;
-        Ok(control.write_all_at(&[letter], 0)?)
     }
 
     /// Makes hard link creation fail in a process.
