@@ -52,7 +52,7 @@ groups:
         for: 1m
         labels: { severity: page }
         annotations:
-          summary: Replica {{ $labels.instance }} has corrupt data and cannot start its repair
+          summary: Replica {{ $labels.instance }} has corrupt data or cannot read its disk
           description: Run `bazaar status` to see whether it still votes, and what it waits for.
           runbook_url: docs/guides/operations.md#troubleshooting
       - alert: ReplicaRepaired

@@ -11,7 +11,9 @@ async fn replicas_that_all_fail_to_apply_an_entry_resume_when_their_disks_do() -
     // This trade may get no response.
     let _retry = cluster.start_bazaar("retry", &["buy", "S1", "1", "--key", "old-700"])?;
     let status = cluster.wait_status("cannot read its disk and does not vote").await?;
-    ensure!(status.contains("IO error: While pread "), "{status}");
+    for expected in ["IO error: While pread ", "a repair starts in ", "check the disk of "] {
+        ensure!(status.contains(expected) && !status.contains("corrupt"), "{status}");
+    }
     cluster.set_reads(&REPLICAS, Reads::Work)?;
     cluster.wait_healthy_without_repair().await?;
     let (_, order) = cluster.trade("old-700", "S1", "buy", 1).await?;

@@ -106,9 +106,10 @@ async fn send_repair_state(
     requester: Requester,
     Json(request): Json<StateRequest, REQUEST_BYTES_MAX>,
 ) -> Result<Response, ApiFailure> {
-    let Some(source) = source.filter(|source| source.state.old_corruption().is_none()) else {
-        return Err(ApiFailure::new(ErrorKind::Overloaded, "its state is corrupt too"));
-    };
+    let source = source.ok_or_else(|| ApiFailure::new(ErrorKind::Overloaded, "it cannot use its state either"))?;
+    if let Some(fault) = source.state.old_corruption() {
+        return Err(ApiFailure::new(ErrorKind::Overloaded, format!("its state is {} too", fault.adjective())));
+    }
     if request.cluster_id != source.cluster_id {
         return Err(ApiFailure::new(ErrorKind::WrongCluster, format!("it belongs to cluster {}", source.cluster_id)));
     }

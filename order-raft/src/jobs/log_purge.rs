@@ -60,8 +60,9 @@ impl LogPurger {
             let report = self.view.raft_metrics();
             let obstacle = if covers(report.purged) {
                 return Ok(through);
-            } else if self.state.old_corruption().is_some() {
-                return failed(ErrorKind::Internal, "the state is corrupt, and its repair needs the log");
+            } else if let Some(fault) = self.state.old_corruption() {
+                let why = format!("the state is {}, and its repair needs the log", fault.adjective());
+                return failed(ErrorKind::Internal, &why);
             } else if !covers(report.snapshot) {
                 // Raft ignores this while it builds a snapshot, which may be an older one.
                 self.start_snapshot().await?;

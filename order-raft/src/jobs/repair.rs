@@ -57,8 +57,7 @@ impl RepairTrigger {
             // Stagger the delay by replica number, so that two corrupt replicas that asked to leave simultaneously and
             // blocked each other retry at different times.
             sleep(ROUND_EVERY + Duration::from_millis(self.view.id() % 10 * 10)).await;
-            let needs_repair = |(part, _): &_| self.condition.corruption_in(*part).needs_repair(Instant::now());
-            let Some((part, corruption)) = self.condition.corruption().filter(needs_repair) else {
+            let Some((part, corruption)) = self.condition.due_repair(&self.view.config.raft) else {
                 // There is no corruption, it has passed, or a snapshot from the leader has repaired it. Delete any state
                 // that was fetched for a repair. If the deletion fails, a later round retries.
                 self.condition.is_leaving.store(false, Ordering::SeqCst);
@@ -245,6 +244,7 @@ mod tests {
         assert!(!state.old_corruption().unwrap().is_readable_again().await);
         let problems = cluster.replica.health().problems;
         assert!(problems[0].problem.contains("cannot read some of its data from its disk"), "{problems:?}");
+        assert!(problems[0].problem.contains("; a repair starts in ") && cluster.replica.health().unreadable);
 
         std::fs::remove_file(&file).unwrap();
         std::fs::write(&file, "rows").unwrap();

@@ -65,7 +65,7 @@ async fn scrub(log: &LogStore, state: &Arc<ReplicatedState>, condition: &Conditi
 /// Runs the scrub of one part, and updates what is `known` about that part.
 async fn record(known: &KnownCorruption, scrub: impl Future<Output = Result<(), Fault>>) -> Result<(), Fault> {
     // A scrub does not read RocksDB's filters. It cannot clear a failed read, which has a better test: its whole file.
-    let suspected = known.get().filter(|fault| fault.unreadable.is_none());
+    let suspected = known.get().filter(|fault| !fault.is_unreadable());
     let result = scrub.await;
     match (&result, suspected) {
         (Ok(()), Some(fault)) => known.end(&fault),

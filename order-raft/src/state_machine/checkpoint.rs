@@ -85,11 +85,8 @@ impl StateDb {
         let is_deleted = || matches!(path.try_exists(), Ok(false)) || std::fs::remove_dir(path).is_ok();
         match read_all() {
             Err(fault) if !is_deleted() => {
-                let verdict = if fault.is_untrusted() && fault.unreadable.is_none() {
-                    "is corrupt"
-                } else {
-                    "cannot be verified"
-                };
+                let verdict =
+                    if fault.is_untrusted() && !fault.is_unreadable() { "is corrupt" } else { "cannot be verified" };
                 Err(fault.during(format_args!("the checkpoint {} {verdict}", path.shown())))
             }
             _ => Ok(()),

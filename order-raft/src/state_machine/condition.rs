@@ -6,6 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use bazaar_protocol::config::RaftTuning;
 use bazaar_runtime::storage::disk::Room;
 use parking_lot::{Mutex, MutexGuard};
 
@@ -58,6 +59,20 @@ impl Condition {
     /// repair.
     pub(crate) fn corruption(&self) -> Option<(Part, Fault)> {
         [Part::State, Part::Log].into_iter().find_map(|part| Some((part, self.corruption_in(part).get()?)))
+    }
+
+    /// Like [`Self::corruption`], without a failed read that may still pass.
+    pub(crate) fn due_repair(&self, tuning: &RaftTuning) -> Option<(Part, Fault)> {
+        [Part::State, Part::Log].into_iter().find_map(|part| {
+            let known = self.corruption_in(part);
+            let fault = known.get()?;
+            known.repair_due_in(tuning, Instant::now())?.is_zero().then_some((part, fault))
+        })
+    }
+
+    /// Whether the [`Self::corruption`] is only a failed read.
+    pub(crate) fn is_unreadable(&self) -> bool {
+        self.corruption().is_some_and(|(_, fault)| fault.is_unreadable())
     }
 
     /// Where the known corruption of one part is kept.

@@ -16,7 +16,12 @@ use bazaar_protocol::ErrorKind;
 use super::{largest, orders_table, repaired, trade};
 
 /// A repair never starts sooner after a read has failed, however fast the machine is.
-const BAD_BLOCK_AFTER: Duration = Duration::from_secs(10);
+const BAD_BLOCK_AFTER: Duration = Duration::from_secs(5);
+
+/// A cold cluster whose replicas give up an unreadable file after [`BAD_BLOCK_AFTER`].
+async fn start_impatient() -> Result<Cluster> {
+    Cluster::start_cold_with(&format!("raft.unreadable_repair_delay_ms = {}", BAD_BLOCK_AFTER.as_millis())).await
+}
 
 /// Replaces a file with one whose reads fail with EIO in any process, because none has memory at address 0.
 fn make_unreadable(file: &std::path::Path) -> Result<()> {
@@ -32,7 +37,7 @@ fn fail_old_orders(cluster: &Cluster, id: u64, directory: &str) -> Result<()> {
 
 #[tokio::test]
 async fn running_replicas_that_all_fail_to_read_recover_without_a_repair() -> Result<()> {
-    let cluster = Cluster::start_cold().await?;
+    let cluster = start_impatient().await?;
     REPLICAS.into_iter().try_for_each(|id| fail_old_orders(&cluster, id, ""))?;
     for id in REPLICAS {
         cluster.wait_backup_refused(id, ErrorKind::Internal, "Input/output error").await?;
@@ -47,26 +52,26 @@ async fn running_replicas_that_all_fail_to_read_recover_without_a_repair() -> Re
 async fn replicas_that_all_start_during_read_errors_resume_after_them() -> Result<()> {
     let mut cluster = Cluster::start_cold().await?;
     for unreadable in ["/raft/", "/synced", "/identity.json", "/state/CURRENT", ".sst"] {
-        // On a slow machine, this fault lasts long enough for a rebuild from the snapshot.
-        let may_repair = unreadable == "/state/CURRENT";
         cluster.set_reads(&REPLICAS, Reads::Fail(unreadable))?;
         cluster.restart_replicas()?;
         for id in REPLICAS {
             cluster.wait_status(&format!("replica {id} cannot read its disk")).await?;
         }
-        if unreadable == ".sst" {
-            cluster.wait_status("the repair is").await?;
-        }
         cluster.set_reads(&REPLICAS, Reads::Work)?;
-        cluster.wait_status("Healthy").await?;
-        for id in REPLICAS {
-            let copy = cluster.data(Name::Replica(id)).join("corrupt-1");
-            ensure!(may_repair || !copy.exists(), "{unreadable} has cost replica {id} a repair");
-            let _ = fs::remove_dir_all(copy);
-        }
+        cluster.wait_healthy_without_repair().await?;
     }
     ensure!(cluster.all_orders().await?.len() as u64 == OLD_ORDERS);
     Ok(())
+}
+
+#[tokio::test]
+async fn replicas_that_all_wait_for_a_repair_resume_when_their_reads_work() -> Result<()> {
+    let mut cluster = start_impatient().await?;
+    cluster.set_reads(&REPLICAS, Reads::Fail(".sst"))?;
+    cluster.restart_replicas()?;
+    cluster.wait_status("the repair is").await?;
+    cluster.set_reads(&REPLICAS, Reads::Work)?;
+    cluster.wait_healthy_without_repair().await
 }
 
 #[tokio::test]
@@ -110,7 +115,7 @@ async fn files_that_come_back_are_used_without_a_restart() -> Result<()> {
 
 #[tokio::test]
 async fn a_block_that_stays_unreadable_is_repaired() -> Result<()> {
-    let cluster = Cluster::start_cold().await?;
+    let cluster = start_impatient().await?;
     let failing_since = Instant::now();
     fail_old_orders(&cluster, 1, "generation-1")?;
     cluster.get(&format!("{}/admin/audit", cluster.admin_url(1))).await?;
@@ -128,7 +133,7 @@ async fn a_block_that_stays_unreadable_is_repaired() -> Result<()> {
 
 #[tokio::test]
 async fn a_log_that_stays_unreadable_at_the_start_is_replaced() -> Result<()> {
-    let mut cluster = Cluster::start_cold().await?;
+    let mut cluster = start_impatient().await?;
     let name = Name::Replica(1);
     cluster.kill(name);
     make_unreadable(&cluster.data(name).join("synced"))?;

@@ -108,7 +108,10 @@ async fn replicas_that_wait_for_each_other_do_not_quote_each_other() -> Result<(
         fs::remove_dir_all(cluster.data(name).join("snapshots"))?;
     }
     break_all_states(&mut cluster).await?;
-    cluster.wait_status("(replica 2: its state is corrupt too, replica 3: its state is corrupt too)").await.map(drop)
+    cluster
+        .wait_status("(replica 2: it cannot use its state either, replica 3: it cannot use its state either)")
+        .await
+        .map(drop)
 }
 
 #[tokio::test]

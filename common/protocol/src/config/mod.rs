@@ -232,6 +232,9 @@ pub struct RaftTuning {
     pub log_kept_entries: u64,
     /// When the log grows beyond this size, the replica purges its older half.
     pub log_bytes_max: u64,
+    /// A replica gives up a file when every attempt to read it has failed for this long. A false alarm costs one of its
+    /// few repairs, and a copy of the whole state or its vote.
+    pub unreadable_repair_delay_ms: u64,
 }
 
 impl Default for RaftTuning {
@@ -243,6 +246,7 @@ impl Default for RaftTuning {
             snapshot_every_entries: 200_000,
             log_kept_entries: 100_000,
             log_bytes_max: 1 << 30,
+            unreadable_repair_delay_ms: 600_000,
         }
     }
 }
@@ -355,6 +359,7 @@ impl ClusterConfig {
         for (name, value, range) in [
             ("raft.election_timeout_ms", raft.election_timeout_ms, raft_timeouts.clone()),
             ("raft.leader_silence_ms", raft.leader_silence_ms, raft_timeouts),
+            ("raft.unreadable_repair_delay_ms", raft.unreadable_repair_delay_ms, 1_000..=86_400_000),
             ("frontend.health_check_interval_ms", frontend.health_check_interval_ms, 10..=HEALTH_CHECK_INTERVAL_MS_MAX),
             ("frontend.trade_deadline_ms", frontend.trade_deadline_ms, 100..=600_000),
             ("frontend.idle_timeout_ms", frontend.idle_timeout_ms, 1_000..=86_400_000),

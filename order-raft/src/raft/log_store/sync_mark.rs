@@ -244,7 +244,7 @@ mod tests {
             sync_times: Mutex::default(),
         };
         let fault = Fault::from(mark.overwrite(SyncMark::default()).unwrap_err());
-        assert_eq!(fault.unreadable.as_deref(), Some(Path::new("data/synced")));
+        assert_eq!(fault.kind, FaultKind::Unreadable(Path::new("data/synced").into()));
     }
 
     #[test]

@@ -12,7 +12,12 @@ pub const OLD_ORDERS: u64 = 2_000;
 impl Cluster {
     /// Starts a cluster with the shim, in which the old orders are in neither the log nor a cache of RocksDB.
     pub async fn start_cold() -> Result<Self> {
-        let mut cluster = Self::prepare("raft.log_kept_entries = 0")?;
+        Self::start_cold_with("").await
+    }
+
+    /// Like [`Self::start_cold`], with more lines of configuration.
+    pub async fn start_cold_with(settings: &str) -> Result<Self> {
+        let mut cluster = Self::prepare(&format!("raft.log_kept_entries = 0\n{settings}"))?;
         cluster.load_shim()?;
         cluster.launch_all().await?;
         let trade = |number| json!({ "key": format!("old-{number}"), "name": "S1", "type": "buy", "quantity": 1 });

@@ -24,6 +24,8 @@ pub enum NextStep {
     RestartForeign(Process),
     /// Start these processes.
     Start(Vec<Process>),
+    /// Bring back the disk that this replica cannot read.
+    CheckDisk(ReplicaId),
     /// Install the newer release that has written this replica's data.
     Upgrade(ReplicaId),
     /// Install the new release for this frontend or catalog, because the upgrade is final.
@@ -117,6 +119,7 @@ fn bring_back(overview: &Overview, catalog: Option<&CatalogProblem>, frontends: 
         .extend(frontends.iter().filter_map(|it| Some((Process::Frontend(it.address.clone()), it.absence.as_ref()?))));
     let mut steps: Vec<_> = overview.healths().filter(|it| it.isolated).map(|it| NextStep::Heal(it.id)).collect();
     steps.extend(overview.healths().filter(|it| it.outdated).map(|it| NextStep::Upgrade(it.id)));
+    steps.extend(overview.healths().filter(|it| it.unreadable).map(|it| NextStep::CheckDisk(it.id)));
     let is_too_old = |reason: &str| reason.contains(RELEASE_TOO_OLD);
     if matches!(catalog, Some(CatalogProblem::NotReady(reason)) if is_too_old(reason)) {
         steps.push(NextStep::UpgradeClient(Process::Catalog));
@@ -156,7 +159,7 @@ fn for_non_voter(health: &Health, overview: &Overview) -> Option<NextStep> {
     let id = health.id;
     match health.role {
         Role::Leader | Role::Follower | Role::Candidate => overview.is_removed(health).then_some(NextStep::Add(id)),
-        _ if health.outdated => None,
+        _ if health.outdated || health.unreadable => None,
         _ if health.has_unusable_data() => Some(NextStep::ReplaceCorrupt(id)),
         _ if overview.voters().contains(&id) => Some(NextStep::Replace(id)),
         _ => Some(NextStep::Add(id)),
@@ -194,6 +197,9 @@ impl NextStep {
             Self::Restart(process) => format!("check the network to {}, or restart it", name(process)),
             Self::RestartForeign(process) => format!("{} belongs to another cluster; restart it", name(process)),
             Self::Start(processes) => format!("start {}", processes.iter().map(name).collect::<Vec<_>>().join(", ")),
+            Self::CheckDisk(id) => {
+                format!("check the disk of {}; it resumes by itself when its reads work", replica(id))
+            }
             Self::Upgrade(id) => {
                 format!("upgrade {} again, or read \"Go back\" in docs/guides/operations.md", replica(id))
             }

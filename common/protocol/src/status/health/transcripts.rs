@@ -196,6 +196,22 @@ fn the_first_step_leads_to_a_healthy_cluster_if_a_majority_has_its_data() {
 }
 
 #[test]
+fn a_disk_that_cannot_be_read_is_named_and_no_data_is_given_up_for_it() {
+    for voters in [[Works, Works, Corrupt], [Works, Corrupt, Corrupt], [Corrupt; 3]] {
+        let state = State { voters, ..HEALTHY };
+        let mut reports: Vec<_> = (1..).zip(voters).map(|(id, condition)| state.report(id, condition)).collect();
+        let mut expected = Vec::new();
+        for health in reports.iter_mut().flat_map(|it| &mut it.health).filter(|it| it.has_unusable_data()) {
+            health.unreadable = true;
+            assert_eq!(health.role_name(), "unreadable");
+            expected.push(NextStep::CheckDisk(health.id));
+        }
+        let frontends = [FrontendReport::new("a:1", None)];
+        assert_eq!(assess(&Overview::new(reports), None, &frontends, Audience::Operator).next_steps, expected);
+    }
+}
+
+#[test]
 fn finalizing_is_advised_only_for_a_healthy_cluster_of_upgraded_replicas() {
     for (state, old, expected) in [
         (HEALTHY, None, true),
