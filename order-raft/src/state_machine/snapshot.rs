@@ -95,6 +95,10 @@ impl Generations {
                 current.shown()
             )));
         }
+        if found.len() > 1 {
+            // The switch may be only in the page cache, because its fsync has failed.
+            this.switch_to(&current)?;
+        }
         // A crash during an installation leaves two generations. Before the switch, the received one is deleted here
         // and the leader sends it again. After the switch, the replaced one is.
         for directory in found {

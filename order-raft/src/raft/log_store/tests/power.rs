@@ -251,6 +251,20 @@ async fn zeros_in_place_of_synced_records_are_corruption_even_if_later_records_a
     assert_eq!([&sealed[..UNIT_BYTES], &sealed[SYNCED_BYTES..]], [&bytes[..UNIT_BYTES], &bytes[SYNCED_BYTES..]]);
 }
 
+/// An fsync fails, the process restarts and reads the unsynced records from the page cache, and then the power fails.
+#[tokio::test]
+async fn what_a_start_finds_in_a_write_ahead_file_survives_the_loss_of_that_file() {
+    let history = History::record(0).await;
+    let (directory, content) = history.cut_power(subsets().end - 1, Lost::Padding);
+    let log = open(&directory);
+    assert_eq!(&Content::of(&log.db), content);
+    let after_power_failure = copy(directory.path());
+    for (name, _) in &history.files {
+        let _ = fs::remove_file(path(&after_power_failure).join(name));
+    }
+    assert_eq!(&Content::of(&open(&after_power_failure).db), content);
+}
+
 /// The power fails right after RocksDB has filled a file and flushed its entries: the file still exists with its padding,
 /// and no record of the next one has reached the disk.
 #[tokio::test]
