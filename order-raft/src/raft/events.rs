@@ -8,9 +8,9 @@ use std::{
     path::{Path, PathBuf},
     sync::{
         Arc, OnceLock,
-        mpsc::{Receiver, Sender, SyncSender, channel, sync_channel},
+        mpsc::{Receiver, RecvTimeoutError, Sender, SyncSender, channel, sync_channel},
     },
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
 use bazaar_protocol::{
@@ -23,7 +23,7 @@ use bazaar_protocol::{
 use bazaar_runtime::{Shown, http::json_line, storage::data_dir::write_durably};
 use parking_lot::Mutex;
 
-use crate::raft::{data_dir::EVENTS_FILE, status::ReplicaStatus};
+use crate::raft::{data_dir::EVENTS_FILE, fault::RETRY_PAUSE, status::ReplicaStatus};
 
 /// The number of events that are kept in memory.
 const EVENTS_MAX: usize = 1_000;
@@ -34,6 +34,8 @@ const BRIEF_BYTES_MAX: usize = 62;
 const FILE_LINES_MAX: usize = 2 * EVENTS_MAX;
 /// The maximum number of events that may wait to be written to the file. Further events are kept only in memory.
 const UNWRITTEN_MAX: usize = 256;
+/// A file that has been unreadable for this long has a bad block, and is replaced.
+const UNREADABLE_MAX: Duration = Duration::from_secs(600);
 /// How long shutdown waits for pending events to be written.
 const LAST_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -46,7 +48,7 @@ pub type OnEvent = Arc<dyn Fn(u64, EventDetails) + Send + Sync>;
 pub struct Events {
     /// Describes the current log. It is set once Raft runs.
     log_source: OnceLock<Box<dyn Fn() -> RecordedLog + Send + Sync>>,
-    ring: Mutex<VecDeque<RaftEvent>>,
+    ring: Arc<Mutex<VecDeque<RaftEvent>>>,
     /// The queue to the thread that writes the file. `None` only during drop.
     writer: Option<SyncSender<RaftEvent>>,
     /// Never carries a message. It disconnects when the writer thread exits, which drop waits for.
@@ -57,12 +59,11 @@ impl Events {
     /// Reads the events of earlier runs from a replica's data directory, and appends new ones there. Skips a line that
     /// a crash left incomplete.
     pub fn open(data: &Path) -> Self {
-        let path = data.join(EVENTS_FILE);
-        let ring = read(&path).unwrap_or_else(|error| {
-            tracing::warn!(%error, path = %path.shown(), "cannot read events from earlier runs");
-            VecDeque::new()
-        });
-        let file = EventFile { path, newest: ring.clone(), open: None };
+        let mut file = EventFile::new(data);
+        if let Err(error) = file.read_earlier() {
+            tracing::warn!(%error, path = %file.path.shown(), "cannot read events from earlier runs");
+        }
+        let ring = Arc::clone(&file.ring);
         let (writer, unwritten) = sync_channel(UNWRITTEN_MAX);
         let (writing, written) = channel();
         // A separate thread writes the file, so that a slow disk does not delay an election.
@@ -70,7 +71,7 @@ impl Events {
         if let Err(error) = thread.spawn(move || file.run(&unwritten, writing)) {
             tracing::warn!(%error, "cannot start the event writer thread");
         }
-        Self { log_source: OnceLock::new(), ring: Mutex::new(ring), writer: Some(writer), written: Mutex::new(written) }
+        Self { log_source: OnceLock::new(), ring, writer: Some(writer), written: Mutex::new(written) }
     }
 
     /// From now on, records the log that `source` describes with each event that should have one.
@@ -154,16 +155,44 @@ struct EventFile {
     newest: VecDeque<RaftEvent>,
     /// The file and its line count; `None` if the next write must rewrite it: initially, and after a failed write.
     open: Option<(File, usize)>,
+    /// When this process started, while it has not been able to read the file.
+    unread_since: Option<Instant>,
+    /// The events that [`Events`] shows.
+    ring: Arc<Mutex<VecDeque<RaftEvent>>>,
 }
 
 impl EventFile {
+    fn new(data: &Path) -> Self {
+        let unread_since = Some(Instant::now());
+        Self { path: data.join(EVENTS_FILE), newest: VecDeque::new(), open: None, unread_since, ring: Arc::default() }
+    }
+
+    /// Puts the events of earlier runs before those of this one, unless that has happened. Until it succeeds, the file
+    /// must not be replaced.
+    fn read_earlier(&mut self) -> io::Result<()> {
+        if self.unread_since.is_some_and(|since| since.elapsed() < UNREADABLE_MAX) {
+            let earlier = read(&self.path)?;
+            for events in [&mut self.newest, &mut self.ring.lock()] {
+                std::mem::replace(events, earlier.clone()).into_iter().for_each(|event| push(events, event));
+            }
+        }
+        self.unread_since = None;
+        Ok(())
+    }
+
     /// Writes the events from `unwritten` until that channel closes. Returning drops `_writing`, which tells the `Drop`
     /// of `Events` that this thread has finished.
     fn run(mut self, unwritten: &Receiver<RaftEvent>, _writing: Sender<()>) {
-        while let Ok(event) = unwritten.recv() {
-            if let Err(error) = self.write(event) {
-                tracing::warn!(%error, path = %self.path.shown(), "cannot write an event");
-            }
+        let mut is_behind = false;
+        loop {
+            let written = match unwritten.recv_timeout(if is_behind { RETRY_PAUSE } else { Duration::MAX }) {
+                Ok(event) => self
+                    .write(event)
+                    .inspect_err(|error| tracing::warn!(%error, path = %self.path.shown(), "cannot write an event")),
+                Err(RecvTimeoutError::Timeout) => self.rewrite(),
+                Err(RecvTimeoutError::Disconnected) => return,
+            };
+            is_behind = written.is_err();
         }
     }
 
@@ -171,21 +200,21 @@ impl EventFile {
     fn write(&mut self, event: RaftEvent) -> io::Result<()> {
         let line = json_line(&event);
         push(&mut self.newest, event);
-        self.open = Some(match self.open.take() {
-            Some((mut file, lines)) if lines + 1 < FILE_LINES_MAX => {
-                file.write_all(&line)?;
-                file.sync_data()?;
-                (file, lines + 1)
-            }
-            _ => self.rewrite()?,
-        });
+        let Some((mut file, lines)) = self.open.take().filter(|(_, lines)| lines + 1 < FILE_LINES_MAX) else {
+            return self.rewrite();
+        };
+        file.write_all(&line)?;
+        file.sync_data()?;
+        self.open = Some((file, lines + 1));
         Ok(())
     }
 
-    /// Replaces the file with the newest events. Returns it open for appending, with its line count.
-    fn rewrite(&self) -> io::Result<(File, usize)> {
+    /// Replaces the file with the newest events, and opens it for appending.
+    fn rewrite(&mut self) -> io::Result<()> {
+        self.read_earlier()?;
         write_durably(&self.path, &self.newest.iter().flat_map(json_line).collect::<Vec<u8>>())?;
-        Ok((fs::OpenOptions::new().append(true).open(&self.path)?, self.newest.len()))
+        self.open = Some((fs::OpenOptions::new().append(true).open(&self.path)?, self.newest.len()));
+        Ok(())
     }
 }
 
@@ -307,17 +336,32 @@ mod tests {
     }
 
     #[test]
-    fn events_that_could_not_be_written_follow_with_the_next_one() {
+    fn a_file_that_is_away_for_a_while_loses_no_event() {
         let directory = tempfile::tempdir().unwrap();
-        let file = directory.path().join(EVENTS_FILE);
-        // Occupy the file's path, so that both reads and writes fail.
-        fs::create_dir(&file).unwrap();
+        let [file, away] = [EVENTS_FILE, "away"].map(|name| directory.path().join(name));
         let events = Events::open(directory.path());
         events.note(1, EventDetails::Stopping);
-        wait_until(|| file.with_extension("new").exists());
-        fs::remove_dir(&file).unwrap();
-        events.note(2, EventDetails::Elected);
         close(events);
+        fs::rename(&file, &away).unwrap();
+        // A link to itself cannot be read, but can be replaced.
+        std::os::unix::fs::symlink(&file, &file).unwrap();
+        let events = Events::open(directory.path());
+        events.note(2, EventDetails::Elected);
+        fs::rename(&away, &file).unwrap();
+        wait_for_lines(directory.path(), |lines| lines == 2);
+        assert_eq!(Vec::from_iter(events.all().iter().map(|event| event.term)), [1, 2]);
+        assert_eq!(Events::open(directory.path()).all(), events.all());
+    }
+
+    #[test]
+    fn an_unreadable_file_is_replaced_only_after_a_long_time() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut file = EventFile::new(directory.path());
+        std::os::unix::fs::symlink(&file.path, &file.path).unwrap();
+        let error = file.write(RaftEvent::new(0, 1, EventDetails::Stopping)).unwrap_err();
+        assert_eq!(error.raw_os_error(), Some(rustix::io::Errno::LOOP.raw_os_error()));
+        file.unread_since = Instant::now().checked_sub(UNREADABLE_MAX);
+        file.write(RaftEvent::new(0, 2, EventDetails::Elected)).unwrap();
         assert_eq!(Events::open(directory.path()).all().len(), 2);
     }
 
