@@ -269,6 +269,8 @@ impl Generations {
     /// looks like a complete one.
     fn set_aside(&self, checkpoint: &Path) -> Result<PathBuf> {
         let aside = self.snapshots.join(SET_ASIDE);
+        // The deletion of the previous one may have failed.
+        remove_directory(&aside)?;
         rename_durably(checkpoint, &aside)?;
         Ok(aside)
     }

@@ -267,15 +267,17 @@ fn a_checkpoint_is_renamed_before_it_is_deleted() {
     };
     let (_, oldest) = checkpoint(2).unwrap();
     checkpoint(3).unwrap();
-    // The rename fails, so the checkpoint must stay complete.
-    let obstacle = directory.path().join("snapshots/removed/obstacle");
-    std::fs::create_dir_all(&obstacle).unwrap();
+    // A file blocks the new name, so the checkpoint must stay complete.
+    let removed = directory.path().join("snapshots/removed");
+    std::fs::write(&removed, "").unwrap();
     let refused = checkpoint(4).unwrap_err().to_string();
-    assert!(refused.contains("cannot durably rename"), "{refused}");
+    assert!(refused.contains("snapshots/removed"), "{refused}");
     StateDb::position_in(&oldest).unwrap();
-    std::fs::remove_dir(&obstacle).unwrap();
+    // What a failed deletion has left is no obstacle.
+    std::fs::remove_file(&removed).unwrap();
+    std::fs::create_dir_all(removed.join("leftover")).unwrap();
     checkpoint(5).unwrap();
-    assert!(!oldest.exists());
+    assert!(!oldest.exists() && !removed.exists());
 }
 
 #[test]
