@@ -39,7 +39,7 @@ async fn a_backup_taken_under_load_restores_orders_keys_and_digests() -> Result<
     ensure!(inspected == taken, "'backup inspect' printed {inspected}, but 'backup' had printed {taken}");
     for id in REPLICAS {
         let lent = old.data(Name::Replica(id)).join("lent");
-        let is_removed = || async { (!lent.exists()).then_some(()) };
+        let is_removed = || async { lent.read_dir().into_iter().flatten().next().is_none().then_some(()) };
         wait_until(format!("replica {id} has removed the checkpoint of the backup"), is_removed).await?;
     }
     load.signal("INT")?;

@@ -301,12 +301,12 @@ fn there_is_one_temporary_checkpoint_at_a_time_and_it_is_deleted() {
     let directory = tempfile::tempdir().unwrap();
     let state = ReplicatedState::open(directory.path()).unwrap();
     let checkpoint = state.temporary_checkpoint().unwrap().unwrap();
-    let path = checkpoint.dir.0.clone();
+    let path = checkpoint.path.clone();
     assert!(path.exists() && state.temporary_checkpoint().unwrap().is_none());
     drop(checkpoint);
     assert!(!path.exists());
     // Simulate a crash: the checkpoint is not dropped.
-    std::mem::forget(state.temporary_checkpoint().unwrap().unwrap());
+    let path = std::mem::ManuallyDrop::new(state.temporary_checkpoint().unwrap().unwrap()).path.clone();
     drop(state);
     assert!(path.exists());
     ReplicatedState::open(directory.path()).unwrap();

@@ -151,13 +151,13 @@ fn prepare(source: &Source) -> Result<Outgoing, ApiFailure> {
     })?;
     // Verify the checkpoint first. The archive's checksums are computed from the files as they are, so a corrupt file
     // would go unnoticed until a restore fails.
-    if let Err(fault) = StateDb::verify(&checkpoint.dir.0) {
+    if let Err(fault) = StateDb::verify(&checkpoint.path) {
         if fault.is_untrusted() {
             source.state.note_old_corruption(fault.clone());
         }
         return Err(failed(&fault.into()));
     }
-    let dir = SnapshotDir { path: checkpoint.dir.0.clone() };
+    let dir = SnapshotDir { path: checkpoint.path.clone() };
     let manifest = describe(&dir, &source.cluster_id, source.replica).map_err(|error| failed(&error))?;
     tracing::info!(index = manifest.index, orders = manifest.orders, "sending a backup");
     let archive = Archive::new(&manifest, dir).map_err(|error| failed(&error.into()))?;

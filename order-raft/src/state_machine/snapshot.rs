@@ -22,6 +22,7 @@ use bazaar_runtime::{
 };
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use uuid::Uuid;
 
 use super::store::{LastApplied, StateDb};
 use crate::raft::{data_dir::REPLACEMENT_DIRECTORY, fault::Fault, types::LogId};
@@ -43,7 +44,7 @@ pub struct Generations {
     newest: Mutex<Option<(LastApplied, PathBuf)>>,
     /// Held while a checkpoint is created, because building and installing a snapshot may overlap.
     creating: Mutex<()>,
-    /// The directory of the temporary checkpoint from which a backup is read.
+    /// Contains the temporary checkpoint from which a backup is read.
     temporary: PathBuf,
     /// Allows one temporary checkpoint at a time.
     temporary_permit: Arc<Semaphore>,
@@ -52,7 +53,9 @@ pub struct Generations {
 /// A checkpoint that is deleted when it is dropped, or on the next start after a crash.
 #[derive(Debug)]
 pub struct TemporaryCheckpoint {
-    pub dir: Scratch,
+    pub path: PathBuf,
+    /// Contains the checkpoint, and whatever RocksDB leaves beside it after a failure.
+    _scratch: Scratch,
     /// Released after the directory is deleted.
     _permit: OwnedSemaphorePermit,
 }
@@ -238,9 +241,11 @@ impl Generations {
     /// Creates a checkpoint for a backup, which is deleted when it is dropped. Returns `None` while another one exists.
     pub fn make_temporary_checkpoint(&self, db: &StateDb) -> Result<Option<TemporaryCheckpoint>> {
         let Ok(permit) = Arc::clone(&self.temporary_permit).try_acquire_owned() else { return Ok(None) };
-        remove_directory(&self.temporary)?;
-        db.checkpoint(&self.temporary)?;
-        Ok(Some(TemporaryCheckpoint { dir: Scratch(self.temporary.clone()), _permit: permit }))
+        let scratch = Scratch(self.temporary.join(Uuid::new_v4().to_string()));
+        fs::create_dir_all(&scratch.0).with_context(|| format!("cannot create {}", scratch.0.shown()))?;
+        let path = scratch.0.join("checkpoint");
+        db.checkpoint(&path)?;
+        Ok(Some(TemporaryCheckpoint { path, _scratch: scratch, _permit: permit }))
     }
 
     /// The position and the directory of the newest usable checkpoint, if any.

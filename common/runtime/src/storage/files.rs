@@ -4,11 +4,19 @@ use std::{
     fs::{self, File},
     io::ErrorKind,
     path::{Path, PathBuf},
+    thread,
+    time::Duration,
 };
 
 use anyhow::{Context, Result};
+use parking_lot::Mutex;
 
 use super::anchor::Shown;
+
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// The [`Scratch`] directories whose deletion has failed. While there are any, a thread keeps trying.
+static LEFTOVERS: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
 
 /// Renames a file or a directory, and syncs its new parent, so that the new name survives a power failure.
 pub fn rename_durably(from: &Path, to: &Path) -> Result<()> {
@@ -28,14 +36,57 @@ pub fn remove_directory(directory: &Path) -> Result<()> {
     }
 }
 
-/// A directory that is deleted when this value is dropped. It remains after a crash.
+/// A directory that is deleted when this value is dropped. It remains after a crash. A failed deletion is repeated
+/// in the background, so this process must not use the name again.
 #[derive(Debug)]
 pub struct Scratch(pub PathBuf);
 
 impl Drop for Scratch {
     fn drop(&mut self) {
-        if let Err(error) = remove_directory(&self.0) {
-            tracing::warn!("{error:#}");
+        let Err(error) = remove_directory(&self.0) else { return };
+        tracing::warn!("{error:#}");
+        let mut leftovers = LEFTOVERS.lock();
+        if !leftovers.is_empty() || thread::Builder::new().spawn(remove_leftovers).is_ok() {
+            leftovers.push(self.0.clone());
         }
+    }
+}
+
+/// Returns when all [`LEFTOVERS`] are gone.
+fn remove_leftovers() {
+    loop {
+        thread::sleep(RETRY_PAUSE);
+        // The disk may hang, so the lock is not held meanwhile.
+        let mut removed = LEFTOVERS.lock().clone();
+        removed.retain(|directory| remove_directory(directory).is_ok());
+        let mut leftovers = LEFTOVERS.lock();
+        leftovers.retain(|directory| !removed.contains(directory));
+        if leftovers.is_empty() {
+            return;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_scratch_directory_is_deleted_once_that_is_possible() {
+        let root = tempfile::tempdir().unwrap();
+        let path = root.path().join("scratch");
+        // A file cannot be deleted as a directory.
+        fs::write(&path, "").unwrap();
+        drop(Scratch(path.clone()));
+        // The lock keeps the thread from finding the name unused.
+        let leftovers = LEFTOVERS.lock();
+        fs::remove_file(&path).unwrap();
+        fs::create_dir(&path).unwrap();
+        drop(leftovers);
+        let is_deleted = (0..6_000).any(|_| {
+            thread::sleep(Duration::from_millis(10));
+            !path.exists()
+        });
+        assert!(is_deleted);
     }
 }
