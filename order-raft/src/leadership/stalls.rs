@@ -10,7 +10,8 @@
 //! # Example
 //!
 //! Every read takes four seconds on all disks. Replica 3 resigns after three, and so does replica 2. Replica 1 has seen
-//! both of them wait for four seconds, so it would resign only after seven. It keeps the leadership.
+//! both of them wait for four seconds, so it would resign only after seven. It keeps the leadership until it has
+//! forgotten their waits, and then gives them another try.
 
 use std::{
     collections::BTreeMap,
@@ -26,6 +27,8 @@ pub(crate) const READ_WAIT_MAX: Duration = Duration::from_secs(3);
 const STALL_MIN: Duration = Duration::from_secs(1);
 /// A replica's stall is forgotten when neither its disk nor the leader's has stalled for this long.
 const FORGET_AFTER: Duration = Duration::from_secs(5);
+/// It is forgotten after this long even if the leader still stalls, whose disk may by now be the only sick one.
+const REMEMBER_MAX: Duration = Duration::from_secs(20);
 /// A leader whose disk has hung is not preferred again for this long. As a follower it reads too little to show whether
 /// its disk has recovered, and each attempt would hold up reads again.
 const AVOID_FOR: Duration = Duration::from_secs(600);
@@ -42,6 +45,7 @@ pub(crate) struct Stalls {
 #[derive(Debug)]
 struct Stall {
     longest: Duration,
+    seen_at: Instant,
     forget_at: Instant,
     /// Whether the replica was the leader during a part of it.
     has_led: bool,
@@ -50,13 +54,13 @@ struct Stall {
 impl Stalls {
     /// Records the current `waits` of the voters, including this replica. Call it several times a second, in every role.
     pub(crate) fn observe(&mut self, waits: BTreeMap<RaftId, Duration>, leader: Option<RaftId>, now: Instant) {
-        self.recent.retain(|_, stall| now < stall.forget_at);
+        self.recent.retain(|_, stall| now < stall.forget_at.min(stall.seen_at + REMEMBER_MAX));
         self.avoided_until.retain(|_, until| now < *until);
         let forget_at = now + FORGET_AFTER;
         for (&id, &wait) in waits.iter().filter(|(_, wait)| **wait >= STALL_MIN) {
             let longest = self.longest(id).max(wait);
             let has_led = Some(id) == leader || self.recent.get(&id).is_some_and(|stall| stall.has_led);
-            self.recent.insert(id, Stall { longest, forget_at, has_led });
+            self.recent.insert(id, Stall { longest, seen_at: now, forget_at, has_led });
             if has_led && longest > READ_WAIT_MAX {
                 self.avoided_until.insert(id, now + AVOID_FOR);
             }
@@ -97,7 +101,7 @@ mod tests {
 
     const NEVER: u64 = u64::MAX;
 
-    /// Runs a cluster for two minutes, in which the leader always has a read to do. The highest id leads first.
+    /// Runs a cluster for a minute, in which the leader always has a read to do. The highest id leads first.
     fn moves(voters: u64, followers_read: bool, returns_at: Disks) -> Vec<Move> {
         let start = Instant::now();
         let ids: Vec<RaftId> = (1..=voters).map(RaftId::initial).collect();
@@ -105,7 +109,7 @@ mod tests {
         let mut reading_since = BTreeMap::new();
         let mut stalls = Stalls::default();
         let mut moves = Vec::new();
-        for ms in (0..120_000).step_by(100) {
+        for ms in (0..60_000).step_by(100) {
             reading_since.retain(|id: &RaftId, since| returns_at(id.replica, *since) > ms);
             for id in ids.iter().filter(|id| followers_read || **id == leader) {
                 reading_since.entry(*id).or_insert(ms);
@@ -133,9 +137,30 @@ mod tests {
             ("two disks hang, while all apply", 3, true, |id, at| if id > 1 { NEVER } else { at }, &[(3, 1)]),
             ("all disks hang, while all apply", 3, true, |_, _| NEVER, &[]),
             ("all disks hang, and only the leader reads", 3, false, |_, _| NEVER, &[(3, 2), (6, 1)]),
-            ("all reads take four seconds", 3, false, |_, at| at + 4_000, &[(3, 2), (6, 1)]),
-            ("all reads take twenty seconds", 3, false, |_, at| at + 20_000, &[(3, 2), (6, 1)]),
-            ("the same with five", 5, false, |_, at| at + 4_000, &[(3, 4), (6, 3), (9, 2), (12, 1)]),
+            (
+                "all reads take four seconds",
+                3,
+                false,
+                |_, at| at + 4_000,
+                &[(3, 2), (6, 1), (25, 3), (28, 2), (47, 1), (51, 3)],
+            ),
+            ("the same, while all apply", 3, true, |_, at| at + 4_000, &[]),
+            ("all reads take twenty seconds", 3, false, |_, at| at + 20_000, &[(3, 2), (6, 1), (39, 3), (43, 2)]),
+            ("five disks hang, and only the leader reads", 5, false, |_, _| NEVER, &[(3, 4), (6, 3), (9, 2), (12, 1)]),
+            (
+                "all disks hang for ten seconds, and the leader's stays slow",
+                3,
+                true,
+                |id, at| if id == 3 && at >= 10_000 { at + 5_000 } else { at.max(10_000) },
+                &[(29, 2)],
+            ),
+            (
+                "the leader's reads hang again right after a long common stall",
+                3,
+                true,
+                |id, at| if id == 3 && at >= 31_000 { NEVER } else { at.max(30_000) },
+                &[(49, 2)],
+            ),
             (
                 "all disks hang for ten seconds, and the leader's does not recover",
                 3,
