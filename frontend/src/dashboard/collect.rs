@@ -131,7 +131,7 @@ impl Collector {
         let members = of_leader.map(|raft| raft.membership.members.clone()).unwrap_or_default();
         self.remember(&replicas, &members);
         let at_unix_ms = unix_ms();
-        let incidents = history::incidents(&replicas, overview.ready_leader().is_some(), &self.outages());
+        let (incidents, incidents_left_out) = history::incidents(&replicas, &self.outages());
         let mut frontends = frontends::find(&overview, at_catalog.as_deref().ok());
         // Add this frontend's own report if it has a problem, or if no known frontend takes trades. It knows its own
         // state sooner than the replicas do.
@@ -159,6 +159,7 @@ impl Collector {
             catalog_problem,
             knows_leader,
             incidents,
+            incidents_left_out,
             warnings: warnings(&overview, control.is_some()),
         }
     }

@@ -79,6 +79,7 @@ pub(crate) fn view() -> View {
         knows_leader: true,
         route: Some(3),
         incidents: Vec::new(),
+        incidents_left_out: 0,
         warnings: BTreeSet::new(),
         leader: Some(3),
         traffic: Traffic::default(),

@@ -2,7 +2,7 @@
 
 use bazaar_protocol::status::{
     failover::{Action, Failover, History, Step, UnixMs},
-    incidents::{Incident, Present},
+    incidents::{self, Incident},
 };
 
 use super::model::{ObservedIncident, ObservedOutage, ReplicaState};
@@ -16,19 +16,17 @@ pub(crate) fn history(replicas: &[ReplicaState]) -> History<'_> {
     History::of(replicas.iter().map(|replica| (&replica.id, &replica.events)))
 }
 
-/// Returns the incidents, newest first, each with what this frontend saw of its failover.
-pub(crate) fn incidents(
-    replicas: &[ReplicaState],
-    has_leader: bool,
-    outages: &[ObservedOutage],
-) -> Vec<ObservedIncident> {
-    let unread = replicas.iter().filter(|it| it.is_member && !it.is_current).map(|it| it.id).collect();
+/// Returns the entries of the history that fit a screen, newest first, each with what this frontend saw of its failover.
+/// Also returns how many are left out.
+pub(crate) fn incidents(replicas: &[ReplicaState], outages: &[ObservedOutage]) -> (Vec<ObservedIncident>, usize) {
     let observe = |mut incident: Incident| {
         let outage = incident.failover.as_ref().and_then(|failover| outage_during(failover, outages));
         outage.iter().zip(&mut incident.failover).for_each(|(outage, failover)| add_steps(outage, failover));
         ObservedIncident { incident, outage }
     };
-    Incident::all(&history(replicas), &Present { unread, has_leader }).into_iter().rev().map(observe).collect()
+    let all = Incident::all(&history(replicas));
+    let shown = incidents::shown(&all);
+    (shown.iter().rev().map(|place| observe(all[*place].clone())).collect(), all.len() - shown.len())
 }
 
 /// The outage at whose end this frontend found the winner of `failover`.
@@ -74,7 +72,7 @@ mod tests {
     use crate::dashboard::fixtures::{self, outage};
 
     fn newest(outages: &[ObservedOutage]) -> ObservedIncident {
-        incidents(&fixtures::after_a_crash(), true, outages).remove(0)
+        incidents(&fixtures::after_a_crash(), outages).0.remove(0)
     }
 
     #[test]

@@ -37,6 +37,8 @@ pub(crate) struct View {
     pub(crate) route: Option<ReplicaId>,
     /// Newest first.
     pub(crate) incidents: Vec<ObservedIncident>,
+    /// How many further entries the history has.
+    pub(crate) incidents_left_out: usize,
     pub(crate) traffic: Traffic,
 }
 

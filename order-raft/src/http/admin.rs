@@ -15,7 +15,7 @@ use bazaar_protocol::{
     },
     internal::{JoinReply, JoinRequest, RejoinReply, RejoinRequest},
     status::{
-        events::{RaftEvent, TRANSFER_ON_REQUEST},
+        events::{RaftEvent, TransferCause},
         raft_view::{
             DiskView, EntryView, FollowerView, MembershipView, RaftView, SnapshotStart, StateDigest, VoteView,
         },
@@ -520,7 +520,7 @@ async fn transfer(
         return Err(ApiFailure::new(ErrorKind::TransferFailed, problem));
     }
     // Run the transfer in a separate task, so that it continues if the client disconnects.
-    let transfer = tokio::spawn(async move { replica.transfers.transfer_to(to, TRANSFER_ON_REQUEST).await });
+    let transfer = tokio::spawn(async move { replica.transfers.transfer_to(to, TransferCause::Request).await });
     transfer.await.map_err(|error| ApiFailure::new(ErrorKind::Internal, error.to_string()))??;
     Ok(JsonResponse(Data { data: body }))
 }

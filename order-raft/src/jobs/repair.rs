@@ -14,7 +14,7 @@ use std::{
 };
 
 use anyhow::{Result, ensure};
-use bazaar_protocol::internal::RejoinRequest;
+use bazaar_protocol::{internal::RejoinRequest, status::events::TransferCause};
 use bazaar_runtime::{Caller, telemetry::process::free_bytes, ticks};
 use futures::future::join_all;
 use tokio::time::{sleep, timeout};
@@ -72,7 +72,7 @@ impl RepairTrigger {
                     // A read that has failed for this long is a bad block, so the restart must not wait for it again.
                     let corruption = Fault::corrupt(corruption.message);
                     // If the transfer fails, that is recorded as an event, and the other replicas elect a leader.
-                    let _ = self.transfers.transfer_leadership("it is restarting for a repair").await;
+                    let _ = self.transfers.transfer_leadership(TransferCause::Repair).await;
                     // Reporting the fault shuts this replica down. The task then only waits to be cancelled.
                     match part {
                         Part::Log => self.log.fail(corruption),

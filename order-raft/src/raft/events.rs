@@ -49,6 +49,7 @@ pub struct Events {
     /// Describes the current log. It is set once Raft runs.
     log_source: OnceLock<Box<dyn Fn() -> RecordedLog + Send + Sync>>,
     ring: Arc<Mutex<VecDeque<RaftEvent>>>,
+    opened: Instant,
     /// The queue to the thread that writes the file. `None` only during drop.
     writer: Option<SyncSender<RaftEvent>>,
     /// Never carries a message. It disconnects when the writer thread exits, which drop waits for.
@@ -71,7 +72,13 @@ impl Events {
         if let Err(error) = thread.spawn(move || file.run(&unwritten, writing)) {
             tracing::warn!(%error, "cannot start the event writer thread");
         }
-        Self { log_source: OnceLock::new(), ring, writer: Some(writer), written: Mutex::new(written) }
+        Self {
+            log_source: OnceLock::new(),
+            ring,
+            opened: Instant::now(),
+            writer: Some(writer),
+            written: Mutex::new(written),
+        }
     }
 
     /// From now on, records the log that `source` describes with each event that should have one.
@@ -89,7 +96,8 @@ impl Events {
     pub fn note_with_log(&self, term: u64, details: EventDetails, log: Option<RecordedLog>) {
         let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let unix_ms = u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX);
-        let event = RaftEvent { log, ..RaftEvent::new(unix_ms, term, details) };
+        let uptime_ms = Some(self.opened.elapsed().as_millis() as u64);
+        let event = RaftEvent { uptime_ms, log, ..RaftEvent::new(unix_ms, term, details) };
         tracing::info!(term, "{}", event.what);
         push(&mut self.ring.lock(), event.clone());
         let is_lost = self.writer.as_ref().is_none_or(|writer| writer.try_send(event).is_err());

@@ -9,7 +9,7 @@ use anyhow::{Context, Result, bail};
 use bazaar_protocol::{
     ReplicaId,
     config::ClusterConfig,
-    status::events::{EventDetails, TRANSFER_TO_STOP},
+    status::events::{EventDetails, TransferCause},
 };
 use bazaar_runtime::{
     Auth, CommonArgs, HttpLimits, Shown, Tls, offload, process::start::restart_now,
@@ -132,7 +132,7 @@ async fn run_until(
     let stopping = async {
         shutdown.cancelled().await;
         replica.events.note(replica.node.status().term, EventDetails::Stopping);
-        if let Err(error) = replica.transfers.transfer_leadership(TRANSFER_TO_STOP).await {
+        if let Err(error) = replica.transfers.transfer_leadership(TransferCause::Stop).await {
             tracing::info!(%error, "stopping without a leadership transfer; the other replicas must elect a leader");
         }
         listen.cancel();

@@ -140,7 +140,9 @@ fn the_history_shows_a_failover_that_another_command_has_caused() -> Result<()> 
         until bazaar members transfer 3; do sleep 0.1; done
         kill -9 $(cat data/run/replica-3.pid); bazaar buy S0 1; c restart 3
         bazaar status --history >history; cat history
-        grep -E '^2[0-9-]{9} [0-9:]{8} UTC  replica 3 crashed; replica [12] took over' history
+        grep -E '^2[0-9-]{9} [0-9:]{8} UTC  replica [12] took over from replica 3, which had exited' history
+        grep -E 'UTC  replica 3 started after a crash' history
+        grep -E 'UTC  now: (Healthy|Degraded): replica [123] leads' history
         grep -E '^  [0-9:]{8}[.][0-9]{3}  replica 3 caught up' history
         [ $(wc -L <history) -le 80 ]"#;
     succeeds(&Local::start()?, commands).map(drop)

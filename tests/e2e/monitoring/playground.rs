@@ -295,7 +295,7 @@ async fn the_page_suggests_the_cure_for_faults_from_a_terminal() -> Result<()> {
     suggests("kill", leader).await?;
     local.succeeds(&["kill", &leader.to_string()])?;
     suggests("restart", leader).await?;
-    page.wait_for_text("div.failover .figures", "Election").await?;
+    page.wait_for_text("div.failover .title", "took over").await?;
     page.wait_for_text("#experiments[open] .done", "Elect a new leader").await?;
     ensure!(page.eval("document.querySelector('#replay-next').checkVisibility()").await? == false);
 

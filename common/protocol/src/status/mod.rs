@@ -11,7 +11,8 @@
 //! - [`raft_view`] is the Raft state and the log of one replica. It also compares the logs of several replicas, to tell
 //!   whether an entry is committed.
 //! - [`events`] are the elections, votes and snapshots that a replica records. [`failover`] combines them into an
-//!   election timeline, and [`incidents`] into the history of the cluster. [`summary`] condenses repeated measurements.
+//!   election timeline, and [`incidents`] into the history of the cluster. [`summary`] condenses repeated measurements,
+//!   and [`time`] writes times and durations.
 //!
 //! # Invariants
 //!
@@ -37,3 +38,4 @@ pub mod health;
 pub mod incidents;
 pub mod raft_view;
 pub mod summary;
+pub mod time;

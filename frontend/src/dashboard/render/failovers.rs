@@ -11,7 +11,8 @@ use bazaar_protocol::{
         events::{CaughtUp, CheckResult, HealthCheck},
         failover::{Action, CatchUp, Failover, History, Step, UnixMs},
         health::Blocker,
-        incidents::{Incident, utc},
+        incidents::{Incident, Kind as IncidentKind, gaps, latest},
+        time::{duration, utc},
     },
 };
 use bazaar_shop::Timestamp;
@@ -20,7 +21,7 @@ use maud::{Markup, html};
 use super::{
     log::{Table, columns},
     picture::{Kind, Look, Message, Node, Picture},
-    text::{grouped, ms},
+    text::grouped,
 };
 use crate::dashboard::{
     history::history,
@@ -28,9 +29,6 @@ use crate::dashboard::{
     model::{ObservedIncident, ObservedOutage, View},
     past_logs,
 };
-
-/// The page lists this many incidents.
-const SHOWN_MAX: usize = 6;
 
 /// The replay of a failover or a catch-up.
 struct Timeline {
@@ -40,29 +38,33 @@ struct Timeline {
     frames: Vec<Markup>,
 }
 
-/// Renders the current outage, if any, and the last incidents. All but the first of these are collapsed.
+/// Renders the current outage or else the latest entry of the history, and then the other entries, collapsed.
 pub(super) fn list(view: &View) -> Markup {
-    // These replicas' newest events are unknown. The last old leader has missed the election anyway.
-    let old_leader = view.incidents.first().and_then(|newest| Some(newest.incident.failover.as_ref()?.old_leader));
-    let mut absent = view.replicas.iter().filter(|replica| !replica.is_current && Some(replica.id) != old_leader);
-    let caveat = absent.next().map(|replica| {
-        html! { p.note { "Replica " (replica.id) " sends no events, so some may be missing here." } }
-    });
     let replicas: Vec<ReplicaId> = view.replicas.iter().map(|replica| replica.id).collect();
     let history = history(&view.replicas);
-    let mut shown = view.incidents.iter().take(SHOWN_MAX);
-    // This identifies an incident while more of its steps arrive.
-    let key = |Incident { at, failover, .. }: &Incident| failover.as_ref().map_or(*at, |failover| failover.term);
-    let title = |Incident { at, title, .. }: &Incident| {
-        html! { time datetime=(Timestamp::from_millis(*at)) { (short_time(*at, view.at_unix_ms)) } span { (title) } }
+    let unread = view.replicas.iter().filter(|it| it.is_member && !it.is_current).map(|it| it.id).collect();
+    let gaps = gaps(&history, &unread);
+    let outage = outage(view);
+    let mut others: Vec<&ObservedIncident> = view.incidents.iter().collect();
+    let first = latest(view.incidents.iter().map(|it| &it.incident)).filter(|_| outage.is_none());
+    let first = first.map(|place| others.remove(place));
+    // This identifies an entry while more records arrive. They can change the time of an election.
+    let key = |Incident { at, term, kind, replicas, .. }: &Incident| match kind {
+        IncidentKind::Election | IncidentKind::Transfer => format!("term-{term}"),
+        _ => format!("{kind:?}-{}-{at}", replicas.first().unwrap_or(&0)),
+    };
+    let title = |it: &Incident| {
+        html! { time datetime=(Timestamp::from_millis(it.at)) { (short_time(it.at, view.at_unix_ms)) } span.bad[it.stands_out()] { (it.title()) } }
     };
     let body = |ObservedIncident { incident, outage }: &ObservedIncident| {
         let timeline = match (&incident.failover, &incident.catch_up) {
-            (Some(failover), _) => Some(failover_timeline(failover, outage.as_ref(), &replicas, &history)),
+            (Some(failover), _) => {
+                Some(failover_timeline(failover, incident.duration_ms, outage.as_ref(), &replicas, &history))
+            }
             (None, catch_up) => catch_up.as_ref().and_then(|it| catch_up_timeline(it, &replicas, &history)),
         };
         html! {
-            p.verdict { (incident.verdict()) }
+            p.detail { (incident.detail) }
             @if let Some(timeline) = timeline {
                 dl.figures data-completes=(timeline.experiments.join(" ")) { (timeline.figures) }
                 ol.steps aria-label="Steps, with their times since the first one that was recorded" { @for frame in &timeline.frames { (frame) } }
@@ -70,17 +72,17 @@ pub(super) fn list(view: &View) -> Markup {
         }
     };
     html! {
-        @if let Some(outage) = outage(view) {
+        @if let Some(outage) = outage {
             (outage)
-        } @else if let Some(newest) = shown.next() {
-            div.failover data-key=(key(&newest.incident)) { p.title { (title(&newest.incident)) } (body(newest)) }
-        } @else if caveat.is_none() {
+        } @else if let Some(first) = first {
+            div.failover data-key=(key(&first.incident)) { p.title { (title(&first.incident)) } (body(first)) }
+        } @else if gaps.is_empty() {
             p.headline { "No failover yet" }
             p { "When the leader fails, the other replicas elect a new one. You can then replay that election here, step by step." }
         }
-        @if let Some(caveat) = caveat { (caveat) }
-        @for it in shown { details.failover data-key=(key(&it.incident)) { summary { (title(&it.incident)) } (body(it)) } }
-        @if view.incidents.len() > SHOWN_MAX { p.note { "For earlier incidents, run " code { "bazaar status --history" } "." } }
+        @for it in others { details.failover data-key=(key(&it.incident)) { summary { (title(&it.incident)) } (body(it)) } }
+        @if !gaps.is_empty() { p #gaps .note { (gaps.join("; ")) "." } }
+        @if view.incidents_left_out > 0 { p.note { "For all entries, run " code { "bazaar status --history --output json" } "." } }
     }
 }
 
@@ -114,6 +116,7 @@ fn outage(view: &View) -> Option<Markup> {
 
 fn failover_timeline(
     failover: &Failover,
+    election_ms: Option<u64>,
     outage: Option<&ObservedOutage>,
     replicas: &[ReplicaId],
     history: &History<'_>,
@@ -136,8 +139,8 @@ fn failover_timeline(
         frames.push(step_frame(step, steps[0].at, &picture, &table(number + 1)));
     }
     let figures = html! {
-        (figure("Election", &format!("{} ms", grouped(failover.election_ms() as u64))))
-        @if let Some((begin, end)) = outage.and_then(|outage| outage.gap) { (figure("Trades waited", &duration(end - begin))) }
+        @if let Some(ms) = election_ms { (figure("Election", &duration(ms))) }
+        @if let Some((begin, end)) = outage.and_then(|outage| outage.gap) { (figure("Trades waited", &duration((end - begin).round() as u64))) }
         @if let Some(result) = caught_up(steps) { (catch_up_figure(result)) }
     };
     Timeline { figures, experiments: experiments(steps), frames }
@@ -189,15 +192,11 @@ fn caught_up(steps: &[Step]) -> Option<CaughtUp> {
 
 fn catch_up_figure(result: CaughtUp) -> Markup {
     let name = if result.by_snapshot { "Catch-up by snapshot" } else { "Catch-up by log replay" };
-    html! { @if result.by_snapshot || result.entries > 0 { (figure(name, &format!("{} ms", grouped(result.took_ms)))) } }
+    html! { @if result.by_snapshot || result.entries > 0 { (figure(name, &duration(result.took_ms))) } }
 }
 
 fn figure(name: &str, value: &str) -> Markup {
     html! { div { dt { (name) } dd { (value) } } }
-}
-
-fn duration(millis: f64) -> String {
-    if millis < 1_000.0 { ms(millis) } else { format!("{:.1} s", millis / 1_000.0) }
 }
 
 /// Renders a recorded step of a timeline that `began` at that time.
@@ -207,7 +206,7 @@ fn step_frame(step: &Step, began: UnixMs, picture: &Picture, logs: &Table<'_>) -
         Action::Elected { .. } | Action::CaughtUp(_) => "milestone",
         _ => "plain",
     };
-    let time = format!("{} ms", grouped((step.at - began).round() as u64));
+    let time = duration((step.at - began).round() as u64);
     frame(class, &time, &step.to_string(), explanation(&step.action), picture, logs)
 }
 
@@ -432,13 +431,16 @@ fn explanation(action: &Action) -> &'static str {
 
 #[cfg(test)]
 mod tests {
-    use bazaar_protocol::status::events::{EventDetails, RaftEvent};
+    use bazaar_protocol::status::{
+        events::{EventDetails, RaftEvent},
+        incidents::SHOWN_MAX,
+    };
 
     use super::*;
     use crate::dashboard::{fixtures, history::incidents};
 
     fn observed(outages: &[ObservedOutage]) -> Vec<ObservedIncident> {
-        incidents(&fixtures::after_a_crash(), true, outages)
+        incidents(&fixtures::after_a_crash(), outages).0
     }
 
     fn shown(incidents: Vec<ObservedIncident>) -> String {
@@ -456,13 +458,17 @@ mod tests {
         let html = shown(Vec::new());
         assert!(html.contains("No failover yet") && !html.contains("lost"), "{html}");
         let html = list(&View { replicas: fixtures::after_a_crash(), ..fixtures::view() }).into_string();
-        assert!(html.contains("Replica 3 sends no events") && !html.contains("No failover"), "{html}");
+        assert!(html.contains("cannot read the records of replica 3") && !html.contains("No failover"), "{html}");
     }
 
     #[test]
-    fn a_long_list_of_incidents_says_where_the_earlier_ones_are() {
-        for (incidents, has_note) in [(SHOWN_MAX, false), (SHOWN_MAX + 1, true)] {
-            let html = shown(vec![observed(&[]).remove(0); incidents]);
+    fn a_long_list_of_incidents_says_where_the_others_are() {
+        for (count, has_note) in [(SHOWN_MAX, false), (SHOWN_MAX + 1, true)] {
+            let mut view = fixtures::view();
+            view.replicas[0].events =
+                (0..count).map(|at| RaftEvent::new(at as u64, 7, EventDetails::Resumed)).collect();
+            (view.incidents, view.incidents_left_out) = incidents(&view.replicas, &[]);
+            let html = list(&view).into_string();
             assert_eq!(html.matches("class=\"failover\"").count(), SHOWN_MAX);
             assert_eq!(html.contains("bazaar status --history"), has_note);
         }
@@ -524,9 +530,9 @@ mod tests {
             ];
             view.replicas[0].events = events.map(|it| RaftEvent::new(50, 7, it)).into();
             view.replicas[2].events = of_leader.to_vec();
-            list(&View { incidents: incidents(&view.replicas, true, &[]), ..view }).into_string()
+            list(&View { incidents: incidents(&view.replicas, &[]).0, ..view }).into_string()
         };
-        assert!(shown(0, &[]).contains("replica 1 crashed"));
+        assert!(shown(0, &[]).contains("replica 1 started after a crash"));
         assert!(shown(9, &[]).contains("link entries"));
         let html = shown(
             0,

@@ -2,7 +2,7 @@
 
 use std::{future::poll_fn, pin::pin, task::Poll};
 
-use bazaar_protocol::{internal::ClientHello, query::OrderByNumber};
+use bazaar_protocol::{internal::ClientHello, query::OrderByNumber, status::events::TransferCause};
 use bazaar_runtime::{
     link::Dialer,
     security::tls::{self, Connector},
@@ -48,7 +48,7 @@ async fn a_leader_that_transfers_leadership_gives_no_trade_read_lease_or_backup_
     // An attempt ends early only if the successor responded late.
     let transfer = in_time(async {
         loop {
-            let mut attempt = Box::pin(node.transfers.transfer_to(successor.id, "a test"));
+            let mut attempt = Box::pin(node.transfers.transfer_to(successor.id, TransferCause::Request));
             let has_begun = poll_fn(|context| match attempt.as_mut().poll(context) {
                 Poll::Pending if node.transfers.running.successor(node.status().term).is_none() => Poll::Pending,
                 polled => Poll::Ready(polled.is_pending()),

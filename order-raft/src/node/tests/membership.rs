@@ -3,7 +3,7 @@
 use bazaar_protocol::{
     api::{BootstrapStep, Finalized, MemberChange},
     internal::JoinRequest,
-    status::events::EventDetails,
+    status::events::{EventDetails, TransferCause},
 };
 use bazaar_runtime::CallError;
 use bazaar_shop::version::NEWEST;
@@ -102,9 +102,10 @@ async fn trades_go_on_after_a_transfer_to_a_voter_that_is_silent_or_stores_nothi
     cluster.write(vec![buy(1)]).await;
     let failed = |text: &str| Err(ApiError::new(ErrorKind::TransferFailed, text));
 
-    let transfer = in_time(node.transfers.transfer_to(silent.id, "a test")).await;
+    let transfer = in_time(node.transfers.transfer_to(silent.id, TransferCause::Request)).await;
     assert_eq!(transfer, failed(&format!("replica 1 at {} is not responding", silent.address)));
-    let transfer = despite_late_responses(async || node.transfers.transfer_to(stuck.id, "a test").await).await;
+    let transfer =
+        despite_late_responses(async || node.transfers.transfer_to(stuck.id, TransferCause::Request).await).await;
     assert_eq!(transfer, failed("replica 2 did not receive the rest of the log in time"));
     assert_eq!(order_numbers(&in_time(node.submit(vec![buy(2)])).await.unwrap().decisions), [2]);
 }

@@ -3,7 +3,11 @@
 use std::pin::pin;
 
 use bazaar_protocol::{
-    MonotonicTime, api::MemberChange, internal::RejoinRequest, query::OrderByNumber, status::events::EventDetails,
+    MonotonicTime,
+    api::MemberChange,
+    internal::RejoinRequest,
+    query::OrderByNumber,
+    status::events::{EventDetails, TransferCause},
 };
 use bazaar_runtime::{
     CallError,
@@ -166,7 +170,9 @@ async fn a_replica_that_lags_gets_neither_a_vote_nor_the_leadership() {
 
     let lacks = busy(format!("replica 3 is {lag} log entries behind; try again when it has caught up"));
     cluster.refuses(MemberChange::Promote { id: 3 }, lacks).await;
-    let transfer = despite_late_responses(async || cluster.node.transfers.transfer_to(voter.id, "a test").await).await;
+    let transfer =
+        despite_late_responses(async || cluster.node.transfers.transfer_to(voter.id, TransferCause::Request).await)
+            .await;
     let text = "replica 1 lags too far behind to take over; try again when it has caught up";
     assert_eq!(transfer, Err(ApiError::new(ErrorKind::TransferFailed, text)));
 }
@@ -374,12 +380,12 @@ async fn a_leader_whose_reads_hang_says_so_and_resigns_for_a_follower_whose_disk
         let _hung = hang(waits(replica));
         let successor = || {
             replica.events.all().into_iter().find_map(|event| match event.details {
-                EventDetails::Transferring { to, reason } => Some((to, reason)),
+                EventDetails::Transferring { to, cause, .. } => Some((to, cause)),
                 _ => None,
             })
         };
         wait_until("the leader resigns", || successor().is_some()).await;
-        assert_eq!(successor(), Some((1, "its disk is not responding".into())));
+        assert_eq!(successor(), Some((1, TransferCause::HungDisk)));
         let problems = replica.health().problems;
         assert!(problems.iter().any(|it| it.problem == "replica 9's disk is not completing reads"), "{problems:?}");
     }

@@ -72,31 +72,19 @@ impl<'a> History<'a> {
         self.0.iter().filter_map(leader_in).collect()
     }
 
-    /// All events, sorted by time. Those of one replica keep their order, even if its clock was set back.
-    pub(super) fn by_time(&self) -> Vec<(ReplicaId, &'a RaftEvent)> {
-        let mut latest = BTreeMap::<ReplicaId, u64>::new();
-        let mut keyed: Vec<_> = self
-            .0
-            .iter()
-            .map(|&(id, event)| {
-                let time = latest.entry(id).or_default();
-                *time = event.unix_ms.max(*time);
-                (*time, (id, event))
-            })
-            .collect();
-        keyed.sort_by_key(|(time, _)| *time);
-        keyed.into_iter().map(|(_, event)| event).collect()
+    /// All events, each with the replica that has recorded it.
+    pub fn events(&self) -> impl Iterator<Item = (ReplicaId, &'a RaftEvent)> {
+        self.0.iter().copied()
     }
 
-    /// The time before which a replica has dropped its events to make room; `None` if all go back to their first start.
-    pub fn complete_since(&self) -> Option<u64> {
-        let firsts = self.replicas().into_iter().filter_map(|id| self.of_replica(id).next());
-        let is_first_start = |event: &&RaftEvent| matches!(event.details, EventDetails::Started { starts: 1, .. });
-        firsts.filter(|event| !is_first_start(event)).map(|event| event.unix_ms).max()
+    /// The time of the first event of each replica that has joined later, was replaced, or has dropped old events.
+    pub fn late_beginnings(&self) -> impl Iterator<Item = (ReplicaId, u64)> {
+        let firsts = self.replicas().into_iter().filter_map(|id| Some((id, self.of_replica(id).next()?)));
+        firsts.filter(|(_, first)| !first.is_founding()).map(|(id, first)| (id, first.unix_ms))
     }
 
     /// The replicas that have recorded any event.
-    fn replicas(&self) -> BTreeSet<ReplicaId> {
+    pub(super) fn replicas(&self) -> BTreeSet<ReplicaId> {
         self.0.iter().map(|(id, _)| *id).collect()
     }
 
@@ -264,7 +252,7 @@ impl Step {
         let action = match event.details.clone() {
             EventDetails::Isolated => Action::Isolated,
             EventDetails::LeaderLost { leader, exited } => Action::Noticed { leader, exited },
-            EventDetails::Transferring { to, reason } => Action::Transferred { to, reason },
+            EventDetails::Transferring { to, reason, .. } => Action::Transferred { to, reason },
             EventDetails::StoodForElection => Action::Stood { term: event.term },
             EventDetails::Voted { candidate, term, is_pre_vote: false } => Action::Voted { candidate, term },
             EventDetails::VoteRefused { candidate, term, is_pre_vote: false, refusal } => {
@@ -376,13 +364,6 @@ impl Failover {
         let stood = self.time_of(|action| matches!(action, Action::Stood { .. }));
         // The times are rounded down, so the end may have come up to 1 ms later.
         stood.unwrap_or(self.elected)..=self.ready().unwrap_or(self.elected) + 1.0
-    }
-
-    /// How many milliseconds the election took, from its cause until it was won. Waiting for a quorum does not count.
-    pub fn election_ms(&self) -> f64 {
-        let began = self.caused().unwrap_or(*self.election().start());
-        let had_quorum = self.time_of(|action| *action == Action::QuorumBack).filter(|at| *at <= self.elected);
-        self.elected - had_quorum.map_or(began, |at| at.max(began))
     }
 
     /// Adds the cause, the candidacies, the votes and their result.

@@ -1,4 +1,5 @@
 use super::{EventDetails::*, *};
+use crate::status::events::TransferCause;
 
 type Recorded = (ReplicaId, u64, u64, EventDetails);
 
@@ -61,7 +62,7 @@ fn what_happened_earlier_in_the_old_term_is_left_out() {
         (2, 5_001, 7, Voted { candidate: 1, term: 8, is_pre_vote: true }),
         (3, 6_000, 7, Isolated),
         (3, 6_010, 7, Healed),
-        (3, 7_000, 7, Transferring { to: 2, reason: "asked".into() }),
+        (3, 7_000, 7, EventDetails::transferring(2, TransferCause::Request)),
         (3, 7_500, 7, TransferFailed { reason: "timeout".into() }),
         (1, 7_600, 7, Truncated { first: 4, last: 4 }),
     ];
@@ -70,7 +71,7 @@ fn what_happened_earlier_in_the_old_term_is_left_out() {
 
 #[test]
 fn a_transfer_is_the_cause_only_of_the_election_that_it_has_started() {
-    let transfer = (3, 9_001, 7, Transferring { to: 2, reason: "asked".into() });
+    let transfer = (3, 9_001, 7, EventDetails::transferring(2, TransferCause::Request));
     let mut events = crash();
     events[2] = transfer;
     assert_eq!(failovers(events.clone())[0].caused(), Some(9_001.0));

@@ -1,13 +1,15 @@
-//! `bazaar status --history`: the incidents that the replicas have recorded, and the steps of the last one.
+//! `bazaar status --history`: what the replicas have recorded, the steps of the latest entry, and the present state.
 
-use std::time::SystemTime;
+use std::{collections::BTreeSet, time::SystemTime};
 
 use anyhow::{Result, ensure};
 use bazaar_protocol::{
     ReplicaId,
     status::{
         failover::{History, Step},
-        incidents::{Incident, Intent, Present, utc},
+        health::ClusterState,
+        incidents::{self, Incident, Intent, Kind},
+        time::utc,
     },
 };
 use bazaar_shop::Timestamp;
@@ -17,41 +19,42 @@ use crate::{
     api::{admin::Replica, election::events, health::permitted_overview},
     context::Context,
     output::{
-        COLUMNS, Report, counted,
+        COLUMNS, Report,
         exit::{CliError, Exit},
         wrapped,
     },
 };
 
-/// The text lists this many incidents. JSON has all of them.
-const SHOWN_MAX: usize = 10;
-/// What continues a step's sentence on the next line. It is as wide as a time of day with its margins.
-const STEP_INDENT: &str = "                ";
-
 /// The report of `bazaar status --history`.
 #[derive(Serialize)]
 struct HistoryReport {
     /// Oldest first, so that the last one is next to the prompt.
-    recoveries: Vec<Recovery>,
-    /// Set if events from before this time are gone, for lack of room or through a restore.
+    #[serde(serialize_with = "as_entries")]
+    recoveries: Vec<Incident>,
+    /// Set if some records from before this time are gone: for lack of room, or through a replacement or a restore.
     complete_since: Option<Timestamp>,
     /// The replicas that have sent no events.
-    unread: Vec<ReplicaId>,
+    unread: BTreeSet<ReplicaId>,
+    /// Since when there are records, and whose are missing.
+    #[serde(skip)]
+    coverage: Vec<String>,
     now: Timestamp,
+    /// This and the summary are those of `bazaar status`.
+    state: ClusterState,
+    summary: String,
 }
 
-/// An incident, and how the cluster has recovered from it so far.
+/// The JSON form of an [`Incident`].
 #[derive(Serialize)]
-struct Recovery {
+struct Entry<'a> {
     time: Timestamp,
-    what: String,
+    term: u64,
+    kind: Kind,
     intent: Intent,
-    /// For how long nothing traded, or has traded until now. An upper bound if nobody noticed the beginning.
-    paused_ms: u64,
-    /// `None` if it is not over.
-    ended: Option<Timestamp>,
-    /// The three fields above, in words.
-    verdict: String,
+    replicas: &'a BTreeSet<ReplicaId>,
+    what: String,
+    detail: &'a str,
+    duration_ms: Option<u64>,
     steps: Vec<TimedStep>,
 }
 
@@ -61,60 +64,49 @@ struct TimedStep {
     what: String,
 }
 
-impl Recovery {
-    fn of(incident: &Incident, now: Timestamp) -> Self {
-        let Incident { at, title, intent, pause, ended, failover, catch_up } = incident;
-        let steps = failover.iter().flat_map(|it| &it.steps).chain(catch_up.iter().flat_map(|it| &it.steps));
-        let timed = |step: &Step| TimedStep { time: Timestamp::from_millis(step.at as u64), what: step.to_string() };
-        Self {
-            time: Timestamp::from_millis(*at),
-            what: title.clone(),
-            intent: *intent,
-            paused_ms: pause.map_or(0, |pause| pause.to.unwrap_or(now.millis()).saturating_sub(pause.from)),
-            ended: ended.map(Timestamp::from_millis),
-            verdict: incident.verdict(),
-            steps: steps.map(timed).collect(),
-        }
-    }
-}
-
-/// Splits the incidents into those that the text shows, and those that it leaves out. Planned ones that are over go
-/// first, so that restarts cannot crowd out a failure. The last incident always stays.
-fn select(all: &[Recovery]) -> (Vec<&Recovery>, Vec<&Recovery>) {
-    let mut ranked: Vec<(usize, &Recovery)> = all.iter().enumerate().collect();
-    ranked.sort_by_key(|(place, it)| (place + 1 == all.len(), it.ended.is_none(), it.intent != Intent::Planned));
-    let left_out = ranked.drain(..all.len().saturating_sub(SHOWN_MAX)).map(|(_, it)| it).collect();
-    ranked.sort_by_key(|(place, _)| *place);
-    (ranked.into_iter().map(|(_, it)| it).collect(), left_out)
+fn as_entries<S: serde::Serializer>(all: &[Incident], serializer: S) -> Result<S::Ok, S::Error> {
+    let timed = |step: &Step| TimedStep { time: Timestamp::from_millis(step.at as u64), what: step.to_string() };
+    serializer.collect_seq(all.iter().map(|it| Entry {
+        time: Timestamp::from_millis(it.at),
+        term: it.term,
+        kind: it.kind,
+        intent: it.intent,
+        replicas: &it.replicas,
+        what: it.title(),
+        detail: &it.detail,
+        duration_ms: it.duration_ms,
+        steps: it.steps().map(timed).collect(),
+    }))
 }
 
 impl Report for HistoryReport {
     fn to_text(&self, _colour: bool) -> String {
-        let hanging = |first: &str, text: &str, indent: &str| {
-            format!("{first}{}", wrapped(text, COLUMNS - indent.len()).replace('\n', &format!("\n{indent}")))
+        let hanging = |first: &str, text: &str| {
+            let indent = format!("\n{}", " ".repeat(first.len()));
+            format!("{first}{}", wrapped(text, COLUMNS - first.len()).replace('\n', &indent))
         };
-        let (shown, left_out) = select(&self.recoveries);
-        let mut lines = Vec::new();
-        for Recovery { time, what, verdict, .. } in &shown {
-            let time = format!("{}  ", utc(time.millis()));
-            lines.extend([hanging(&time, what, &" ".repeat(time.len())), hanging("  ", verdict, "  ")]);
+        let dated = |at: u64, text: &str| hanging(&format!("{}  ", utc(at)), text);
+        let all = &self.recoveries;
+        let shown = incidents::shown(all);
+        let timelines = Vec::from_iter(shown.iter().copied().filter(|place| all[*place].steps().next().is_some()));
+        let latest = incidents::latest(timelines.iter().map(|place| &all[*place])).map(|found| timelines[found]);
+        let mut lines = vec![hanging("", &self.coverage.join("; "))];
+        if shown.len() < all.len() {
+            lines.push(format!("{} of {} entries are shown; --output json lists all", shown.len(), all.len()));
         }
-        for TimedStep { time, what } in shown.last().iter().flat_map(|last| &last.steps) {
-            // A timestamp is written like 2027-01-03T13:02:11.649Z.
-            lines.push(hanging(&format!("  {}  ", &time.to_string()[11..23]), what, STEP_INDENT));
+        lines.push(String::new());
+        for place in shown {
+            let entry = &all[place];
+            lines.push(dated(entry.at, &format!("{}{}", if entry.stands_out() { "! " } else { "" }, entry.title())));
+            lines.extend((!entry.detail.is_empty()).then(|| hanging("  ", &entry.detail)));
+            for step in entry.steps().filter(|_| Some(place) == latest) {
+                // A timestamp is written like 2027-01-03T13:02:11.649Z. The date is left out if it is the entry's.
+                let time = Timestamp::from_millis(step.at as u64).to_string().replace(['T', 'Z'], " ");
+                let time = time.strip_prefix(&utc(entry.at)[..11]).unwrap_or(&time);
+                lines.push(hanging(&format!("  {time} "), &step.to_string()));
+            }
         }
-        lines.push(if shown.is_empty() { "the replicas have recorded no incident".into() } else { String::new() });
-
-        let mut notes = vec![format!("it is now {}", utc(self.now.millis()))];
-        if !left_out.is_empty() {
-            let planned = left_out.iter().filter(|it| it.intent == Intent::Planned).count();
-            let count = counted(left_out.len() as u64, "earlier incident");
-            notes.push(format!("left out: {count}, {planned} of them planned; --output json lists all"));
-        }
-        notes.extend(self.complete_since.map(|time| format!("events before {} are gone", utc(time.millis()))));
-        notes.extend(self.unread.iter().map(|id| format!("replica {id} sends no events, so some may be missing")));
-        notes.push("full disks, and failures of a frontend or the catalog, are not recorded".into());
-        lines.extend(notes);
+        lines.push(dated(self.now.millis(), &format!("now: {}", self.summary)));
         lines.join("\n")
     }
 }
@@ -122,49 +114,62 @@ impl Report for HistoryReport {
 /// Prints the history. Fails if no replica responds.
 pub(super) async fn print(context: &Context) -> Result<()> {
     let replicas = Replica::all(&context.cluster()?, context.frontend.caller());
-    let overview = context.printer.wait_for("the replicas to respond", permitted_overview(&replicas)).await?;
+    let asking = async { tokio::join!(permitted_overview(&replicas), super::of_selected(context, &[])) };
+    let (overview, status) = context.printer.wait_for("all processes to respond", asking).await;
+    let (overview, status) = (overview?, status?);
     let events = events(&replicas, &overview).await;
     ensure!(!events.is_empty(), CliError::new(Exit::Unavailable, "no replica responds with its events"));
-    let unread = replicas.iter().map(|replica| replica.id).filter(|id| !events.contains_key(id)).collect();
-    let present = Present { unread, has_leader: overview.ready_leader().is_some() };
+    let unread = status.replicas.iter().map(|replica| replica.id).filter(|id| !events.contains_key(id)).collect();
     let history = History::of(&events);
+    let first = history.events().map(|(_, event)| event.unix_ms).min();
+    let begin = first.map(|time| format!("the records begin at {}", utc(time)));
     // A restore sets the events aside with the rest of the data.
     let restored = overview.cluster_id().and_then(|id| id.restored_at_ms());
-    let now = Timestamp::of(SystemTime::now());
     context.printer.print(&HistoryReport {
-        recoveries: Incident::all(&history, &present).iter().map(|incident| Recovery::of(incident, now)).collect(),
-        complete_since: history.complete_since().max(restored).map(Timestamp::from_millis),
-        unread: present.unread.into_iter().collect(),
-        now,
+        recoveries: Incident::all(&history),
+        complete_since: history.late_beginnings().map(|(_, at)| at).chain(restored).max().map(Timestamp::from_millis),
+        coverage: begin.into_iter().chain(incidents::gaps(&history, &unread)).collect(),
+        unread,
+        now: Timestamp::of(SystemTime::now()),
+        state: status.state,
+        summary: status.summary,
     });
     Ok(())
 }
 
 #[cfg(test)]
 mod tests {
+    use bazaar_protocol::status::{
+        events::{CaughtUp, EventDetails, RaftEvent},
+        incidents::SHOWN_MAX,
+    };
+
     use super::*;
 
     #[test]
-    fn planned_restarts_do_not_crowd_out_a_failure_and_the_text_says_what_it_leaves_out() {
-        let now = Timestamp::from_millis(0);
-        let recovery = |at: u64| {
-            let intent = if at == 0 { Intent::Failure } else { Intent::Planned };
-            let ended = (at != 1).then_some(at);
-            let title = format!("number {at};");
-            Recovery::of(&Incident { at, title, intent, pause: None, ended, failover: None, catch_up: None }, now)
+    fn the_text_says_what_it_leaves_out_and_ends_with_the_present() {
+        const DAY_MS: u64 = 86_400_000;
+        let result = CaughtUp { leader: 3, by_snapshot: true, entries: 0, index: 9, took_ms: DAY_MS };
+        let mut events = vec![RaftEvent::new(0, 7, EventDetails::QuorumLost)];
+        events.extend((1..=SHOWN_MAX as u64).map(|at| RaftEvent::new(at, 7, EventDetails::Resumed)));
+        events.push(RaftEvent::new(DAY_MS, 7, EventDetails::CaughtUp { result }));
+        let report = HistoryReport {
+            recoveries: Incident::all(&events.iter().map(|event| (1, event)).collect()),
+            complete_since: None,
+            unread: [].into(),
+            coverage: vec!["some are gone".into()],
+            now: Timestamp::from_millis(DAY_MS),
+            state: ClusterState::Unavailable,
+            summary: "Unavailable: replica 3 leads, but too few replicas have free disk space".into(),
         };
-        let pause = Some(bazaar_protocol::status::incidents::Pause { from: 1_000, was_noticed: true, to: None });
-        let (title, intent) = (String::new(), Intent::Failure);
-        let lasting = Incident { at: 1_000, title, intent, pause, ended: None, failover: None, catch_up: None };
-        assert_eq!(Recovery::of(&lasting, Timestamp::from_millis(5_000)).paused_ms, 4_000);
-
-        let recoveries = (0..SHOWN_MAX as u64 + 3).map(recovery).collect();
-        let text = HistoryReport { recoveries, complete_since: Some(now), unread: vec![2], now }.to_text(false);
-        let is_shown = |at| text.contains(&format!("number {at};"));
-        assert_eq!([0, 1, 2, 4, 5, SHOWN_MAX + 2].map(is_shown), [true, true, false, false, true, true], "{text}");
-        for note in ["3 earlier incidents, 3 of them planned", "before 1970-01-01 00:00:00 UTC", "replica 2 sends no"] {
-            assert!(text.contains(note), "{text}");
-        }
-        assert!(text.lines().all(|line| line.len() <= COLUMNS), "{text}");
+        let text = report.to_text(false);
+        let start = "some are gone\n12 of 13 entries are shown; --output json lists all\n
+1970-01-01 00:00:00 UTC  ! replica 1 lost quorum\n  no end is on record\n";
+        let end = "
+  00:00:00.012  replica 1 was resumed
+  1970-01-02 00:00:00.000  replica 1 caught up in 1 d 0 h by snapshot
+1970-01-02 00:00:00 UTC  now: Unavailable: replica 3 leads, but too few replicas
+                         have free disk space";
+        assert!(text.starts_with(start) && text.ends_with(end), "{text}");
     }
 }
