@@ -13,8 +13,14 @@ use crate::output::{
 };
 
 /// Other tools' names for our subcommands, such as `docker compose up`.
-const SYNONYMS: [(&str, &str); 5] =
-    [("up", "start"), ("down", "stop"), ("ps", "status"), ("unpause", "resume"), ("partition", "isolate")];
+const SYNONYMS: [(&str, &str); 6] = [
+    ("up", "start"),
+    ("down", "stop"),
+    ("ps", "status"),
+    ("unpause", "resume"),
+    ("partition", "isolate"),
+    ("history", "status --history"),
+];
 
 /// Parses the command line. Exits if it is invalid or asks for help.
 pub(crate) fn parse<A: FromArgMatches>(mut tree: Command) -> A {
@@ -29,7 +35,8 @@ pub(crate) fn parse<A: FromArgMatches>(mut tree: Command) -> A {
 fn with_better_tip(mut error: Error, tree: &Command) -> Error {
     let Some(ContextValue::String(word)) = error.get(ContextKind::InvalidSubcommand) else { return error };
     let name = SYNONYMS.iter().find(|(other, _)| other == word).map_or(word.as_str(), |(_, ours)| ours);
-    let commands = paths_to(name, tree);
+    let (name, flags) = name.split_at(name.find(" --").unwrap_or(name.len()));
+    let commands: Vec<String> = paths_to(name, tree).into_iter().map(|path| path + flags).collect();
     if !commands.is_empty() {
         let tip = format!("the command is '{}'", commands.join("' or '"));
         error.remove(ContextKind::SuggestedSubcommand);
@@ -129,6 +136,7 @@ mod tests {
             ("bazaar kill leader", "the command is 'bazaar cluster kill'"),
             ("bazaar start", "the command is 'bazaar cluster start'"),
             ("bazaar cluster up", "the command is 'bazaar cluster start'"),
+            ("bazaar history", "the command is 'bazaar status --history'"),
             ("bazaar cluster tour", "the command is 'bazaar tour'"),
             ("bazaar add", "the command is 'bazaar stocks add' or 'bazaar members add'"),
             ("bazaar statsu", "'status'"),
