@@ -37,6 +37,8 @@ fn all_rules_hold_in_the_first_seeds() {
     for covered in [
         "orders",
         "cache hits",
+        "crashes in the history",
+        "lost quorums in the history",
         "repairs",
         "snapshots installed",
         "recoveries",

@@ -24,7 +24,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{Context, Fault};
+use super::{Context, Fault, history::Truth};
 use crate::{
     kernel::call::{Call, Exit, Host, Program, Signal},
     shim::Shim,
@@ -142,6 +142,7 @@ pub(super) struct Cluster<'a> {
     /// With the operator's certificate and a token.
     pub(super) client: Client,
     pub(super) log: CommittedLog,
+    pub(super) truth: RefCell<Truth>,
     /// Each replica's latest health, and whether it responded to the last poll.
     healths: RefCell<BTreeMap<Node, (Health, bool)>>,
     supervised: BTreeMap<Node, Supervised>,
@@ -189,6 +190,7 @@ impl<'a> Cluster<'a> {
             shim: Shim::install(Path::new("."))?,
             client: client.default_headers(headers).build()?,
             log: CommittedLog::default(),
+            truth: RefCell::default(),
             healths: RefCell::default(),
             supervised: nodes.map(|node| (node, Supervised::default())).collect(),
         })
@@ -221,6 +223,7 @@ impl<'a> Cluster<'a> {
             let exit = self.program(node, is_first)?.run().await?;
             is_first = false;
             drop(running);
+            self.truth.borrow_mut().note_exit(node, self.context.now(), exit);
             match exit {
                 Exit::Killed => {}
                 Exit::Code(0) if supervised.is_stopping.get() => {}
@@ -341,6 +344,7 @@ impl<'a> Cluster<'a> {
     /// Copies the new entries of a replica, and returns its health if it responds.
     pub(super) async fn observe(&self, node: Node) -> Option<Health> {
         let health = self.log.copy_from(&self.client, &node.url()).await;
+        self.truth.borrow_mut().note_health(health.as_ref(), self.context.now());
         let mut healths = self.healths.borrow_mut();
         if let Some(newest) = health.clone().or(healths.remove(&node).map(|(before, _)| before)) {
             healths.insert(node, (newest, health.is_some()));

@@ -17,6 +17,7 @@ mod corruption;
 mod dice;
 mod disks;
 mod faults;
+mod history;
 mod operator;
 mod outages;
 mod reports;
@@ -178,6 +179,7 @@ async fn run(cluster: &Cluster<'_>, clients: &Clients<'_>, faults: &Faults<'_>) 
     causes::check_errors(faults, started, healed)?;
     let model = rules::oracle_agrees(cluster, clients).await?;
     disks::count_effects(cluster)?;
+    history::is_true_and_complete(faults).await?;
     if healed.is_some() {
         if context.kinds.iter().any(|kind| Fault::OF_SICK_DISKS.contains(kind)) {
             aftermath::nothing_is_left(faults).await?;
