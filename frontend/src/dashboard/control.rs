@@ -21,6 +21,7 @@ use bazaar_runtime::{
     security::cross_site::{is_for_loopback, is_same_origin},
 };
 use serde::{Deserialize, Serialize};
+use subtle::ConstantTimeEq;
 use sysinfo::{ProcessRefreshKind, ProcessStatus, ProcessesToUpdate, System};
 use tokio::{process::Command, sync::Mutex, time::timeout};
 
@@ -181,16 +182,11 @@ fn authorize(headers: &HeaderMap, token: &str) -> Result<(), &'static str> {
     if !is_same_origin(headers) {
         return Err("cross-site requests are not allowed");
     }
-    if !is_equal(headers.get(TOKEN_HEADER).and_then(|given| given.to_str().ok()).unwrap_or_default(), token) {
+    // In constant time, so that the token cannot be guessed byte by byte.
+    if !headers.get(TOKEN_HEADER).is_some_and(|given| given.as_bytes().ct_eq(token.as_bytes()).into()) {
         return Err("missing or invalid token; open the address that 'bazaar cluster start' printed");
     }
     Ok(())
-}
-
-/// Compares in constant time, so that the token cannot be guessed byte by byte.
-fn is_equal(given: &str, token: &str) -> bool {
-    let differences = given.bytes().zip(token.bytes()).fold(0, |found, (one, other)| found | (one ^ other));
-    given.len() == token.len() && differences == 0
 }
 
 /// Whether `name` is a replica number or `catalog`. Anything else could be parsed as a flag of `bazaar`, which itself
