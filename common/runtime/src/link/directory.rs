@@ -148,8 +148,8 @@ impl Directory {
         found
     }
 
-    /// The latest result for each voter, highest id first.
-    pub fn health_checks(&self) -> Vec<HealthCheck> {
+    /// The latest result for each voter, highest id first. `is_awaited` says whether a replica owes a response.
+    pub fn health_checks(&self, is_awaited: impl Fn(ReplicaId) -> bool) -> Vec<HealthCheck> {
         let leader = self.leader().map(|(id, _)| id);
         let check = |(&id, replica): (&ReplicaId, &Replica)| {
             let result = match &replica.health {
@@ -158,6 +158,8 @@ impl Directory {
                 Some(Err(CallError::Untrusted(_) | CallError::Api(_))) => CheckResult::Rejected,
                 Some(Ok((_, report))) => match report.role {
                     Role::Leader if leader == Some(id) => CheckResult::Leader,
+                    // A hung leader is replaced before its link times out, and its last report is from before that.
+                    Role::Leader if is_awaited(id) => CheckResult::Silent,
                     Role::Leader => CheckResult::StaleLeader,
                     Role::Candidate => CheckResult::Candidate,
                     Role::Follower | Role::Learner | Role::Joining => CheckResult::Follower,

@@ -325,6 +325,11 @@ impl<Out> LinkSender<Out> {
         self.shared.pulse.lock().is_silent()
     }
 
+    /// Whether nothing has arrived since the last ping. On a working link, that lasts for one round trip.
+    pub fn is_awaited(&self) -> bool {
+        self.shared.pulse.lock().is_awaited()
+    }
+
     /// Whether the link has gone silent repeatedly in the last few seconds.
     pub fn is_unstable(&self) -> bool {
         self.shared.pulse.lock().is_unstable(Instant::now())

@@ -75,6 +75,11 @@ impl Pulse {
         self.pings_since_heard >= SILENT_PINGS
     }
 
+    /// Whether nothing has arrived since the last ping was sent.
+    pub(super) fn is_awaited(&self) -> bool {
+        self.pings_since_heard > 0
+    }
+
     /// Whether the link has gone silent twice within [`UNSTABLE_WINDOW`].
     pub(super) fn is_unstable(&self, now: Instant) -> bool {
         // Index 1 holds the earlier of the last two times the link went silent.

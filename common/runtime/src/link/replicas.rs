@@ -257,7 +257,8 @@ impl Replicas {
                     tracing::info!(replica, term = report.term, "found the leader");
                     *self.lost_leader_at.lock() = None;
                     if let Some(link) = self.link(replica).filter(|_| self.own == Identity::Frontend) {
-                        link.send(&ToReplica::Found { term: report.term, checks: directory.health_checks() }, None);
+                        let checks = directory.health_checks(|id| self.link(id).is_some_and(|link| link.is_awaited()));
+                        link.send(&ToReplica::Found { term: report.term, checks }, None);
                     }
                 }
                 None if before.is_some() => {
