@@ -93,7 +93,7 @@ struct EmptyBody {}
 #[utoipa::path(
     post, path = "/baskets/{id}/confirm", operation_id = "confirm_basket", tag = "baskets",
     params(ClusterHeader, KeyHeader, ("id" = u64, Path, minimum = 1, description = "The id of the basket.")),
-    request_body = Option<ConfirmBody>,
+    request_body(content = Option<ConfirmBody>, example = json!({"version": 1})),
     responses((
         status = 200, description = "The basket is confirmed.", body = Data<BasketView>,
         headers(("Idempotency-Key"), ("Idempotency-Replayed"), ("X-Cluster-Id")),

@@ -21,20 +21,21 @@ const POLICY: HeaderValue = HeaderValue::from_static(
 
 /// Returns the routes under `/docs`, which serve Swagger UI for the description at `/openapi.json`.
 pub(super) fn routes() -> Router {
-    // Turn the validator off. By default, Swagger UI would send the description to an external service.
-    let config = Arc::new(Config::from("/openapi.json").validator_url("none"));
-    let file = async move |path: Option<Path<String>>| file(path.as_ref().map_or("", |Path(path)| path), &config);
+    let file = async |path: Option<Path<String>>| file(path.as_ref().map_or("", |Path(path)| path));
     Router::new()
         .route("/docs", get(async || Redirect::permanent("/docs/")))
-        .route("/docs/", get(file.clone()))
+        .route("/docs/", get(file))
         .route("/docs/{*file}", get(file))
 }
 
 /// Responds with one file of Swagger UI. An empty `path` stands for its main page.
-fn file(path: &str, config: &Arc<Config<'static>>) -> Result<Response, ApiFailure> {
-    let file = serve(path, Arc::clone(config));
+fn file(path: &str) -> Result<Response, ApiFailure> {
+    let file = serve(path, Arc::new(Config::default()));
     let file = file.map_err(|error| ApiFailure::new(ErrorKind::Internal, error.to_string()))?;
-    let file = file.ok_or_else(|| ApiFailure::new(ErrorKind::NotFound, format!("file not found: /docs/{path}")))?;
+    let mut file = file.ok_or_else(|| ApiFailure::new(ErrorKind::NotFound, format!("file not found: /docs/{path}")))?;
+    if path == "swagger-initializer.js" {
+        file.bytes = include_bytes!("docs.js").into();
+    }
     let content_type = [(header::CONTENT_TYPE, file.content_type)];
     let policy = [
         (header::CONTENT_SECURITY_POLICY, POLICY),
