@@ -123,6 +123,11 @@ impl Browser {
         bail!("{CLICK_ATTEMPTS} clicks have missed {css}")
     }
 
+    /// Moves the pointer to the window's corner.
+    pub(crate) async fn move_pointer_away(&self) -> Result<()> {
+        self.devtools("Input.dispatchMouseEvent", json!({ "type": "mouseMoved", "x": 0, "y": 0 })).await.map(drop)
+    }
+
     /// Sets the window width and the colour scheme (`light` or `dark`).
     pub(crate) async fn set_appearance(&self, width: u64, scheme: &str) -> Result<()> {
         self.resize(width, WINDOW_HEIGHT).await?;

@@ -65,11 +65,11 @@ impl Playground {
     }
 
     /// Builds the command `bazaar cluster VERB NAME` for a button of the dashboard.
-    fn command(&self, body: &ControlBody) -> Command {
+    fn command(&self, verb: Verb, name: &str) -> Command {
         let mut command = Command::new(&self.program);
-        command.args(["cluster", body.verb.as_str()]);
-        if body.verb.takes_process() {
-            command.arg(&body.name);
+        command.args(["cluster", verb.as_str()]);
+        if verb.takes_process() {
+            command.arg(name);
         }
         command.arg("--data").arg(&self.data).arg("--config").arg(&self.config);
         command.stdin(Stdio::null());
@@ -140,7 +140,8 @@ impl ProcessState {
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ControlBody {
-    verb: Verb,
+    /// Without one, the request only checks the token.
+    verb: Option<Verb>,
     #[serde(default)]
     name: String,
 }
@@ -225,21 +226,23 @@ impl Control {
 
     /// Runs one command and responds with its output. Fails if another command is still running.
     async fn run(&self, body: ControlBody) -> Result<Response, ApiFailure> {
-        if body.verb.takes_process() && !is_process(&body.name) {
+        let respond = |output| JsonResponse(Data { data: CommandOutput { output } }).into_response();
+        let Some(verb) = body.verb else { return Ok(respond(String::new())) };
+        if verb.takes_process() && !is_process(&body.name) {
             let text = format!("unknown process '{}'; expected a replica number or catalog", body.name);
             return Err(ApiFailure::invalid(text));
         }
         let Ok(guard) = Arc::clone(&self.running).try_lock_owned() else {
             return Err(ApiFailure::new(ErrorKind::Overloaded, "another command is running; try again"));
         };
-        let command = self.playground.command(&body);
+        let command = self.playground.command(verb, &body.name);
         // The command runs in its own task, which holds the lock, so that it continues if the browser disconnects.
         let waiting = tokio::spawn(async move {
             let _guard = guard;
             run_command(command).await
         });
         let output = waiting.await.map_err(|error| failed(&error.to_string()))??;
-        Ok(JsonResponse(Data { data: CommandOutput { output } }).into_response())
+        Ok(respond(output))
     }
 }
 

@@ -219,6 +219,8 @@ async fn playground_commands_need_the_token_and_the_dashboards_origin() {
     ] {
         command(&bazaar, token, origin, kill()).await.assert_error(403, "forbidden", reason);
     }
+    command(&bazaar, &TOKEN[1..], &own, json!({})).await.assert_error(403, "forbidden", "invalid token");
+    assert_eq!(command(&bazaar, TOKEN, &own, json!({})).await.json()["data"]["output"], "", "it must run nothing");
     let done = command(&bazaar, TOKEN, &own, kill()).await;
     assert_eq!((done.status, &done.json()["data"]["output"]), (200, &json!("cluster kill 1")));
     let done = command(&bazaar, TOKEN, &own, json!({ "verb": "compact", "name": "--help" })).await;

@@ -128,12 +128,26 @@ async fn an_account_finds_holds_confirms_and_returns_a_ticket() -> Result<()> {
     }
     wait_for_buttons(page, "#stocks", "sell add").await?;
     // Omitting the quantity means the remainder.
-    for (quantity, result) in [("1", "WW 1 0"), ("", "has no positions")] {
+    for (left, quantity, result) in [("2", "1", "WW 1 0"), ("1", "", "has no positions")] {
+        if left == "1" {
+            page.wait_for_text("#orders", "1 returned").await?;
+        }
         page.click("[data-action=return]").await?;
+        page.wait_for_text("#return-title", &format!(": {left} T")).await?;
+        ensure!(page.eval("document.querySelector('#return-quantity').max").await? == left);
         page.send_keys("#return-quantity", &format!("{quantity}\u{e007}")).await?;
         page.wait_for_text("#positions", result).await?;
     }
     wait_for_buttons(page, "#orders", "").await?;
+
+    page.go("about:blank").await?;
+    page.go(&format!("{}/ui#/market", cluster.url())).await?;
+    page.click("[data-key=S0] [data-action=buy]").await?;
+    page.wait_for_text("#result", &format!("bought 1 S0 at 15.99, for {account}")).await?;
+    page.replace_text("#account", "a b").await?;
+    page.click("[data-key=S1] [data-action=buy]").await?;
+    let is_plain = r#"/^account must be .*, got "a b"$/.test(document.querySelector('#trade-result').innerText)"#;
+    page.wait_for("the error does not describe the request's syntax", is_plain).await?;
     fixture.check_console().await
 }
 

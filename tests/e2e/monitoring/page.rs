@@ -1,7 +1,7 @@
 //! The dashboard `/ui` in a real browser.
 
 use anyhow::{Context, Result, ensure};
-use bazaar_harness::{Cluster, Name, cluster::REPLICAS, tokens::tokens_file};
+use bazaar_harness::{Cluster, Name, cluster::REPLICAS, faults::disk::SmallDisk, tokens::tokens_file};
 use serde_json::json;
 use tempfile::TempDir;
 
@@ -209,7 +209,11 @@ async fn a_visitor_trades_with_a_quantity_and_reads_the_result_in_words() -> Res
     page.replace_text("#quantity", "12").await?;
     page.click("[data-key=S0] [data-action=buy]").await?;
     let response = "document.querySelector('#trade-result').innerText";
-    page.wait_for("the page shows the order", &format!("{response} === 'order 1: bought 12 S0 at 15.99'")).await?;
+    page.wait_for(
+        "the page shows the order",
+        &format!("{response} === 'order 1: bought 12 S0 at 15.99, without an account'"),
+    )
+    .await?;
     page.wait_for("the stock has fewer left", "document.querySelector('[data-key=S0]').innerText.includes('999,988')")
         .await?;
     let bottom = "document.querySelector('#result').getBoundingClientRect().bottom <= window.innerHeight";
@@ -230,7 +234,11 @@ async fn a_visitor_trades_with_a_quantity_and_reads_the_result_in_words() -> Res
     page.wait_for("the page shows that the trade waits", &format!("{response} === 'buying 1 S0 …'")).await?;
     page.click("[data-key=S0] [data-action=buy]").await?;
     followers().try_for_each(|name| fixture.cluster.signal(name, "CONT"))?;
-    page.wait_for("the trade is answered", &format!("{response} === 'order 2: bought 1 S0 at 15.99'")).await?;
+    page.wait_for(
+        "the trade is answered",
+        &format!("{response} === 'order 2: bought 1 S0 at 15.99, without an account'"),
+    )
+    .await?;
     let orders = fixture.cluster.get(&format!("{}/orders", fixture.cluster.url())).await?.1;
     ensure!(orders["data"].as_array().is_some_and(|orders| orders.len() == 2), "{orders}");
 
@@ -268,7 +276,8 @@ async fn the_page_shows_what_the_token_permits() -> Result<()> {
     sign_in("till").await?;
     page.wait_for("a trader can trade", "!!document.querySelector('[data-action=buy]')?.offsetParent").await?;
     page.click("[data-key=S1] [data-action=sell]").await?;
-    let sold = "document.querySelector('#trade-result').innerText === 'order 1: sold 1 S1 at 15.99'";
+    let sold =
+        "document.querySelector('#trade-result').innerText === 'order 1: sold 1 S1 at 15.99, without an account'";
     page.wait_for("the trade carries the token", sold).await?;
     let kept = page.eval("[document.cookie, localStorage.length, location.href]").await?;
     ensure!(kept == json!(["", 0, format!("{}/ui#/market", fixture.cluster.url())]), "the token is in {kept}");
@@ -329,6 +338,65 @@ async fn the_page_keeps_the_key_of_an_undecided_trade() -> Result<()> {
     page.click(BUY).await?;
     says("order 3: bought").await?;
     fixture.check_console().await
+}
+
+#[tokio::test]
+#[cfg_attr(not(all(feature = "root", feature = "browser")), ignore = "needs root and a browser")]
+async fn the_diagram_marks_the_replicas_whose_disks_are_full() -> Result<()> {
+    let mut cluster = Cluster::prepare("")?;
+    let disks = [1, 2].map(|id| SmallDisk::mount(&cluster.data(Name::Replica(id)), 64));
+    let disks = disks.into_iter().collect::<Result<Vec<_>>>()?;
+    cluster.launch_all().await?;
+    let fixture = Fixture::open(cluster).await?;
+    // Dropped before the cluster.
+    let disks = disks;
+    let _ballast = disks.iter().map(SmallDisk::fill).collect::<Result<Vec<_>>>()?;
+    let page = &fixture.browser;
+    page.click(CLUSTER_VIEW).await?;
+    page.wait_for_text("#outage", "No disk space").await?;
+    let marks = "[...document.querySelectorAll('#part-cluster .node:has(.mark) title')].map((it) => it.textContent)";
+    let expected = "replica 1's disk is full,replica 2's disk is full";
+    page.wait_for("both replicas are marked", &format!("{marks}.join() === {expected:?}")).await?;
+    page.wait_for_text("#next-step", "free up disk space").await?;
+    ensure!(page.eval("document.querySelector('#next-step code')").await?.is_null(), "the step names a command");
+    fixture.check_console().await
+}
+
+#[tokio::test]
+#[cfg_attr(not(feature = "browser"), ignore = "needs a browser")]
+async fn the_prefilled_examples_of_the_api_reference_work() -> Result<()> {
+    let cluster = Cluster::start().await?;
+    cluster.run_bazaar("add", &["stocks", "add", "GameStart", "--price", "1", "--quantity", "99"]).await?;
+    let fixture = Fixture::open(cluster).await?;
+    let page = &fixture.browser;
+    page.go(&format!("{}/docs", fixture.cluster.url())).await?;
+    // Each with whether its path has a number, which is then 1, and a part of its response.
+    for (operation, has_number, response) in [
+        ("create_basket", false, "held"),
+        ("change_basket", true, "held"),
+        ("confirm_basket", true, "confirmed"),
+        ("return_basket", true, "returns"),
+        ("stream_orders", false, "event: start"),
+        ("stream_events", false, "event: start"),
+    ] {
+        let block = format!(".opblock[id$='-{operation}']");
+        page.click(&format!("{block} .opblock-summary-control")).await?;
+        page.click(&format!("{block} .try-out__btn")).await?;
+        if has_number {
+            page.send_keys(&format!("{block} [data-param-in=path] input"), "1").await?;
+            // Swagger UI takes over the input after a pause.
+            let path = format!("document.querySelector({:?}).dataset.path", format!("{block} [data-path]"));
+            page.wait_for(
+                "the number is set",
+                &format!("ui.specSelectors.parameterValues([{path}, 'post']).includes('1')"),
+            )
+            .await?;
+        }
+        page.click(&format!("{block} .execute")).await?;
+        page.wait_for_text(&format!("{block} .live-responses-table .response .response-col_status"), "200").await?;
+        page.wait_for_text(&format!("{block} .live-responses-table .response"), response).await?;
+    }
+    Ok(())
 }
 
 pub(super) async fn check_console(page: &Browser) -> Result<()> {

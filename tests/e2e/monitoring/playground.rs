@@ -17,6 +17,8 @@ const README_WIDTH: u64 = 1_280;
 const FRAME_EVERY: Duration = Duration::from_millis(400);
 const SELECTED: &str = "#part-cluster [aria-pressed=true]";
 const SUGGESTS_KILL: &str = "!!document.querySelector('.primary[data-verb=kill]')";
+const SHOWS_HEADLINE: &str = "((title, { x, y } = title.getBoundingClientRect()) =>
+    title.contains(document.elementFromPoint(x + 9, y + 9)))(document.querySelector('.title, #outage'))";
 
 /// A local cluster, and a browser showing its dashboard with the controls.
 struct Playground {
@@ -50,9 +52,10 @@ impl Playground {
         self.page.wait_for(verbs, &format!("{buttons}.map((it) => it.dataset.verb).join(' ') === '{verbs}'")).await
     }
 
-    /// Presses a button once the previous command finishes.
+    /// Presses a button once the previous command finishes. The pointer leaves it, so that the selection can move.
     async fn press(&self, verb: &str) -> Result<()> {
-        self.page.click(&format!("[data-verb={verb}]:not([aria-disabled])")).await
+        self.page.click(&format!("[data-verb={verb}]:not([aria-disabled])")).await?;
+        self.page.move_pointer_away().await
     }
 
     async fn start_trading(&self) -> Result<()> {
@@ -68,10 +71,11 @@ impl Playground {
         self.page.wait_for_text("#replay", label).await
     }
 
-    /// Checks that the diagram, the logs and the last step are visible without scrolling.
+    /// Checks that the diagram, the logs, the headline and its last step are visible without scrolling.
     async fn check_single_screen(&self) -> Result<()> {
         let bottom = |css| format!("document.querySelector('{css}').getBoundingClientRect().bottom");
         let [log, step, list] = ["#log", "div.failover li:last-child", "#part-failovers"].map(bottom);
+        self.page.wait_for("the headline is in view", SHOWS_HEADLINE).await?;
         self.page.wait_for("all fits", &format!("{log} + scrollY <= innerHeight && {step} <= {list} + 1")).await
     }
 
@@ -273,9 +277,14 @@ async fn an_open_page_agrees_with_the_cluster_after_every_command() -> Result<()
 
     page.click("#log a.cell[tabindex='0']").await?;
     page.wait_for_text("#entry", "Entry").await?;
+    page.click("#slow-trades").await?;
+    page.wait_for_text("#slow-trades-result", "order").await?;
     // Without a frontend, the page is marked as stale and so claims nothing.
     after("cluster reset --yes", &[], None).await?;
     after("cluster start", &REPLICAS, None).await?;
+    page.wait_for_text("#locked", "its token is wrong").await?;
+    ensure!(page.eval("document.querySelector('#slow-trades').checked").await? == false);
+    ensure!(local.prepared.health(local.leader().await?).await?.orders == 0, "the old page trades in the new cluster");
     page.wait_for_text("#failovers", "No failover yet").await?;
     ensure!(page.eval("document.querySelector('#entry').innerText").await? == "", "an entry has survived the reset");
     check_console(page).await
@@ -301,13 +310,87 @@ async fn the_page_suggests_the_cure_for_faults_from_a_terminal() -> Result<()> {
 
     local.succeeds(&["pause", &other.to_string()])?;
     page.wait_for_text("#outage", "No quorum").await?;
+    // The election is no longer the newest entry.
+    page.eval("document.querySelector('.failover[data-key^=term] .step').click()").await?;
+    page.click("#replay-next").await?;
+    page.wait_for_text("#replay", "step 2 of").await?;
+    page.click("#replay-end").await?;
     local.succeeds(&["restart", &leader.to_string()])?;
     suggests("resume", other).await?;
     page.wait_for("the outage is over", "!document.querySelector('#outage')").await?;
     page.wait_for_text("#next-step", "is paused").await?;
+    let command = page.eval("document.querySelector('#next-step code').textContent").await?;
+    ensure!(command == format!("bazaar cluster resume {other}"), "{command}");
     ensure!(page.eval("document.querySelector('.risky').checkVisibility()").await? == false);
     page.eval("document.querySelector('#next-step button').click()").await?;
     page.wait_for_text("#banner", "Healthy").await?;
+    check_console(page).await
+}
+
+#[tokio::test]
+#[cfg_attr(not(feature = "browser"), ignore = "needs a browser")]
+async fn a_second_click_reaches_neither_another_button_nor_another_process() -> Result<()> {
+    /// Clicks the same button again as soon as the response to a command has arrived, and counts the commands.
+    const CLICK_AGAIN: &str = "((real) => { window.commands = 0; window.fetch = async (path, options) => {
+        const response = await real(path, options);
+        if (!options.body?.includes('verb')) return response;
+        const [result, button] = [await response.json(), document.activeElement];
+        if (++commands < 9) setTimeout(() => button.click());
+        return Object.assign(response, { json: async () => result });
+    } })(window.fetch)";
+    const PLACES: &str = "[...document.querySelectorAll('#controls button')].map((it) => it.offsetLeft)";
+    let playground = Playground::start().await?;
+    let page = &playground.page;
+    page.click("#part-cluster .follower").await?;
+    let follower = page.eval("document.querySelector('#controls').dataset.process").await?;
+    let places = page.eval(PLACES).await?;
+    page.eval(CLICK_AGAIN).await?;
+    for (verb, offered) in [("kill", "restart"), ("restart", "kill pause restart isolate")] {
+        page.click(&format!("#controls [data-verb={verb}]")).await?;
+        playground.offers(offered).await?;
+        ensure!(page.eval(PLACES).await? == places, "the buttons have moved after '{verb}'");
+    }
+    page.wait_for_text("#banner", "Healthy").await?;
+    let state = page.eval("[commands, document.querySelector('#controls').dataset.process]").await?;
+    ensure!(state == json!([2, follower]), "commands and selected process: {state}");
+    page.move_pointer_away().await?;
+    page.wait_for("the leader is selected again", SUGGESTS_KILL).await?;
+
+    page.click("#slow-trades").await?;
+    page.click("#views a[href$=market]").await?;
+    page.click("#stop-trading").await?;
+    ensure!(page.eval("document.querySelector('#slow-trades').checked").await? == false);
+    page.go(&format!("{}/ui#token=wrong", playground.local.prepared.url())).await?;
+    page.wait_for_text("#locked", "its token is wrong").await?;
+    ensure!(page.eval("document.querySelector('#slow-trades').checkVisibility()").await? == false);
+    check_console(page).await
+}
+
+#[tokio::test]
+#[cfg_attr(not(feature = "browser"), ignore = "needs a browser")]
+async fn the_page_tells_a_silent_leader_and_isolated_followers_as_they_are() -> Result<()> {
+    let playground = Playground::start().await?;
+    let Playground { page, local, .. } = &playground;
+    let paused = local.leader().await?;
+    local.succeeds(&["pause", &paused.to_string()])?;
+    playground.replay("frontend:", &format!("{paused} is silent")).await?;
+    page.click("#replay-end").await?;
+    local.succeeds(&["resume", &paused.to_string()])?;
+    page.wait_for_text("#banner", "Healthy").await?;
+    // The timeline is now longer than its panel.
+    page.eval("document.querySelector('#failovers').style.maxHeight = '22rem'").await?;
+    page.eval("document.querySelector('div.failover li:last-child > .step').click()").await?;
+    page.wait_for("the panel has scrolled", "document.querySelector('#part-failovers').scrollTop > 0").await?;
+    page.wait_for("the headline is in view", SHOWS_HEADLINE).await?;
+    page.click("#replay-end").await?;
+
+    page.click("#slow-trades").await?;
+    let leader = local.leader().await?;
+    for follower in REPLICAS.into_iter().filter(|id| *id != leader) {
+        local.succeeds(&["isolate", &follower.to_string()])?;
+    }
+    page.wait_for_text("#outage", "No quorum").await?;
+    page.wait_for("the headline is in view", SHOWS_HEADLINE).await?;
     check_console(page).await
 }
 

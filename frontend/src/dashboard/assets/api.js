@@ -33,6 +33,9 @@ export async function request(path, { headers, ...options } = {}) {
 // Longer than the frontend usually waits for a leader.
 const TIMEOUT_MS = 15_000;
 
+// The parts of an error message that describe the request, which the user has never seen.
+const SYNTAX = /^invalid (request body|query string): (\w+: )?| at line \d+ column \d+/g;
+
 // Sends a GET, or a POST if there is a body. Returns the body of the response and its `cluster`; never throws.
 export async function call(path, { body, headers, signal, timeoutMs = TIMEOUT_MS } = {}) {
   const post = body && {
@@ -46,6 +49,7 @@ export async function call(path, { body, headers, signal, timeoutMs = TIMEOUT_MS
       signal: AbortSignal.any([AbortSignal.timeout(timeoutMs), signal].filter(Boolean)),
     });
     const result = await response.json();
+    if (result.error?.kind === "invalid_request") result.error.message = result.error.message.replace(SYNTAX, "");
     if (result.data || result.error?.kind) return { ...result, cluster: response.headers.get("X-Cluster-Id") };
   } catch {
     // The same as a response that comes from a proxy.

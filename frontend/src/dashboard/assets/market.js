@@ -188,7 +188,7 @@ const orders = new List({
     const { number, time, basket, returns, returned } = order;
     const origin = returns ? `from order ${returns}` : basket && `basket ${basket}`;
     return html`<tr data-key="${number}">
-      <th scope="row">${inWords(order)}${details(`order ${number}`, utc(time), !account() && order.account, origin, order.restock === false && "not restocked")}</th>
+      <th scope="row">${inWords(order)}${details(`order ${number}`, utc(time), !account() && order.account, origin, returned > 0 && `${grouped(returned)} returned`, order.restock === false && "not restocked")}</th>
       <td>${money(cents(order.price))}</td>
       <td>${order.type === "buy" && returned < order.quantity && mayChange(order) && button("return", "Return", `order ${number}`)}</td></tr>`;
   },
@@ -281,7 +281,8 @@ function ask(id, title, send) {
   byId(id).showModal();
 }
 
-function askForReturn({ number, name, quantity, price }) {
+function askForReturn({ number, name, quantity: bought, returned, price }) {
+  const quantity = bought - returned;
   // After a restore, the same number can belong to another order.
   const headers = { "X-Cluster-Id": orders.cluster };
   const input = Object.assign(byId("return-quantity"), { value: "", max: quantity });
@@ -367,6 +368,7 @@ function handleClick(event) {
 function handleInput({ target }) {
   if (target.id === "search") stocks.turnTo([], TYPING_PAUSE_MS);
   if (target.id === "account") {
+    sessionStorage.setItem("account", target.value);
     // The buttons of the previous account's rows must not stay under the new name.
     for (const list of [holds, positions, orders])
       Object.assign(list, { items: undefined }).turnTo([], TYPING_PAUSE_MS);
@@ -379,6 +381,8 @@ function handleInput({ target }) {
   line.problem = undefined;
   renderBasket();
 }
+
+const forWhom = ({ account }) => (account ? `for ${account}` : "without an account");
 
 function showDecision(sent, data, error, path) {
   // The lines of a changed hold are not those of the basket on this page.
@@ -402,11 +406,11 @@ function showDecision(sent, data, error, path) {
       data.shortfall > 0,
     );
   } else if (data.lines) {
-    showResult(`basket ${data.id} ${data.state}: total ${total(data.lines)}`, false);
+    showResult(`basket ${data.id} ${data.state}: total ${total(data.lines)}, ${forWhom(data)}`, false);
     // The oldest holds come first, so a new one can be on a later page.
     if (data.state === "held" && holds.items?.length >= HOLDS_SHOWN) holds.turnTo([data.id - 1]);
   } else {
-    showResult(`order ${data.number}: ${inWords(data)} at ${money(cents(data.price))}`, false);
+    showResult(`order ${data.number}: ${inWords(data)} at ${money(cents(data.price))}, ${forWhom(data)}`, false);
     const stock = stocks.items?.find(({ name, version }) => name === data.name && version < data.stock_version);
     if (stock && data.restock !== false) stock.quantity += data.type === "buy" ? -data.quantity : data.quantity;
   }
@@ -417,7 +421,8 @@ function showDecision(sent, data, error, path) {
 
 // Called when the token's name, scopes or account have changed.
 export function resetMarket() {
-  Object.assign(byId("account"), { value: sender.account ?? "", readOnly: Boolean(sender.account) });
+  const value = sender.account ?? sessionStorage.getItem("account") ?? "";
+  Object.assign(byId("account"), { value, readOnly: Boolean(sender.account) });
   for (const list of Object.values(lists)) Object.assign(list, { items: undefined }).turnTo([]);
   render();
   tick();

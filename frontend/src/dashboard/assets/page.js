@@ -4,7 +4,16 @@ import { identify, may, request, sender, serverTimeMs } from "./api.js";
 import { byId, show } from "./dom.js";
 import { closeEntry, moveSelection, refreshEntry, showEntry } from "./entry.js";
 import { resetMarket, startMarket } from "./market.js";
-import { control, selectProcess, showControls, showExperiments, toggleTrading } from "./playground.js";
+import {
+  control,
+  selectProcess,
+  showControls,
+  showExperiments,
+  stopTrading,
+  suspendTrading,
+  toggleTrading,
+  unlock,
+} from "./playground.js";
 import {
   endReplay,
   handleReplayKey,
@@ -48,7 +57,6 @@ function showView() {
     sessionStorage.setItem("playground-token", given);
     history.replaceState(null, "", "#/cluster");
   }
-  document.body.classList.toggle("playground", Boolean(sessionStorage.getItem("playground-token")));
   // The skip link keeps the view.
   if (location.hash === "#main" && document.body.dataset.view) return;
   const view = location.hash === "#/market" ? "market" : "cluster";
@@ -111,6 +119,7 @@ async function follow() {
   connection.abort();
   connection = new AbortController();
   const { signal } = connection;
+  suspendTrading();
   while (!signal.aborted && !document.hidden) {
     problem = "no connection to the frontend";
     try {
@@ -121,6 +130,7 @@ async function follow() {
       }
       if (error) throw error;
       showPermissions();
+      await unlock();
       const response = await request("/ui/events", { signal });
       // The cluster may have been reset meanwhile, so even a committed entry can be gone.
       closeEntry();
@@ -129,6 +139,7 @@ async function follow() {
     } catch {
       // Try again.
     }
+    if (!signal.aborted) suspendTrading();
     await new Promise((done) => setTimeout(done, RECONNECT_AFTER_MS));
   }
 }
@@ -139,7 +150,7 @@ function showConnection() {
   document.body.classList.toggle("stale", isStale);
   const banner = byId("disconnected");
   banner.hidden = !isStale;
-  const time = new Date(serverTimeMs() - ageMs).toISOString().slice(11, 19);
+  const time = new Date(serverTimeMs() - ageMs).toISOString().slice(0, 19).replace("T", " ");
   const text = isStale ? `Disconnected: ${problem}. The state of the cluster is from ${time} UTC.` : "";
   if (banner.textContent !== text) banner.textContent = text;
 }
@@ -148,7 +159,7 @@ function handleClick(event) {
   const target = event.target.closest("button, a.cell");
   if (!target || event.ctrlKey || event.metaKey || event.shiftKey) return;
   const { verb } = target.dataset;
-  if (verb) control(verb, target.parentElement.dataset.process);
+  if (verb && !target.ariaDisabled) control(verb, target.parentElement.dataset.process);
   if (target.matches(".step")) selectStep(target);
   if (target.matches("a.cell")) {
     event.preventDefault();
@@ -161,8 +172,10 @@ if (byId("part-state")) {
   document.addEventListener("click", handleClick);
   document.addEventListener("keydown", moveSelection);
   document.addEventListener("visibilitychange", () => (document.hidden ? connection.abort() : follow()));
-  window.addEventListener("hashchange", showView);
-  window.addEventListener("hashchange", showControls);
+  window.addEventListener("hashchange", ({ newURL }) => {
+    showView();
+    if (newURL.includes("token=")) follow();
+  });
   for (const type of ["click", "keydown"]) byId("part-cluster").addEventListener(type, selectProcess);
   document.addEventListener("keydown", handleReplayKey);
   byId("hold").addEventListener("click", toggleHold);
@@ -171,8 +184,11 @@ if (byId("part-state")) {
   byId("replay-play").addEventListener("click", togglePlay);
   byId("replay-end").addEventListener("click", endReplay);
   byId("slow-trades")?.addEventListener("change", toggleTrading);
+  byId("stop-trading")?.addEventListener("click", stopTrading);
+  byId("controls")?.addEventListener("pointerleave", showControls);
   byId("sign-out").addEventListener("click", () => {
     sessionStorage.removeItem("token");
+    sessionStorage.removeItem("account");
     location.reload();
   });
   // A page is secure if it was served over TLS or from this machine. Each origin has its own session storage, so a

@@ -1,6 +1,6 @@
 // The playground: the buttons that trade on a local cluster, and that kill, pause or isolate its processes.
 
-import { call, newKey } from "./api.js";
+import { call, may, newKey } from "./api.js";
 import { byId, html, show } from "./dom.js";
 import { endReplay } from "./replay.js";
 
@@ -10,6 +10,35 @@ export function showExperiments() {
   const done = pending.filter((item) => document.querySelector(`[data-completes~="${item.dataset.experiment}"]`));
   for (const item of done) item.classList.add("done");
   if (done.length > 0 && done.length === pending.length) byId("experiments").open = false;
+}
+
+// Whether the frontend has accepted the playground token since the page has last connected. A reset changes the token.
+let isUnlocked = false;
+
+export const suspendTrading = () => (isUnlocked = false);
+
+// A restart may take a minute.
+const CONTROL_TIMEOUT_MS = 90_000;
+
+function sendControl(body) {
+  const headers = { "X-Playground-Token": encodeURIComponent(sessionStorage.getItem("playground-token")) };
+  return call("/ui/control", { body, headers, timeoutMs: CONTROL_TIMEOUT_MS });
+}
+
+const WRONG_TOKEN = "its token is wrong, or from before a reset. Open the full URL that 'bazaar cluster start' prints";
+
+// Shows the buttons if the frontend accepts the token, and otherwise says why not. Throws if it does not respond.
+export async function unlock() {
+  if (!byId("controls") || !sessionStorage.getItem("playground-token") || !may("trade")) return;
+  const { error } = await sendControl({});
+  if (error && !error.code) throw error;
+  isUnlocked = !error;
+  document.body.classList.toggle("playground", isUnlocked);
+  byId("locked").hidden = isUnlocked;
+  if (isUnlocked) return;
+  const reason = error.message.includes("invalid token") ? WRONG_TOKEN : error.message;
+  byId("locked").textContent = `This page cannot control the cluster: ${reason}.`;
+  stopTrading();
 }
 
 // A leader that is cut off is replaced after 350 ms. At this pace, a trade reaches it before that.
@@ -40,7 +69,7 @@ export async function toggleTrading() {
   let sent = 0;
   let open = 0;
   trader = setInterval(async () => {
-    if (document.hidden || open === OPEN_TRADES_MAX) return;
+    if (!isUnlocked || document.hidden || open === OPEN_TRADES_MAX) return;
     open += 1;
     const body = { name: stock.name, type: sent++ % 2 === 0 ? "buy" : "sell", quantity: 1 };
     const { data, error } = await tradeUntilDecided(body, () => control.checked);
@@ -49,19 +78,24 @@ export async function toggleTrading() {
   }, TRADE_EVERY_MS);
 }
 
+export function stopTrading() {
+  byId("slow-trades").checked = false;
+  toggleTrading();
+}
+
 // Retries a trade with the same key until it has a result, or until `isWanted` returns false.
 async function tradeUntilDecided(body, isWanted) {
   const headers = { "Idempotency-Key": newKey() };
   for (;;) {
-    const response = await call("/orders", { body, headers });
+    const response = isUnlocked ? await call("/orders", { body, headers }) : { error: {} };
     if (response.data || response.error.code < 500 || !isWanted()) return response;
     byId("slow-trades-result").textContent = "no response; retrying";
     await new Promise((done) => setTimeout(done, RETRY_AFTER_MS));
   }
 }
 
-// A restart may take a minute.
-const CONTROL_TIMEOUT_MS = 90_000;
+// After a command, the buttons rest until the diagram shows its effect. A double click then acts once.
+const REST_MS = 1500;
 const RESULT_SHOWN_MS = 2000;
 const ERROR_SHOWN_MS = 10_000;
 
@@ -83,6 +117,8 @@ function cureOf(node) {
   return verbs.includes("kill") ? ["resume", "heal"].find((verb) => verbs.includes(verb)) : "restart";
 }
 
+// Each button keeps its place when another one cannot be used.
+const SLOTS = [["kill"], ["pause", "resume"], ["restart"], ["isolate", "heal"]];
 const INVITATION = "Kill the leader to see an election, or select another process in the diagram.";
 
 // This runs after each update of the banner and the diagram too, which removes what is set here.
@@ -95,31 +131,38 @@ export function showControls() {
   if (faults !== knownFaults && !faulty.some(isChosen)) chosenProcess = undefined;
   knownFaults = faults;
   const leader = nodes.find((node) => node.matches(".leader"));
-  const current = nodes.find(isChosen) ?? faulty[0] ?? leader ?? nodes[0];
+  // The buttons never change their process while the user aims at them.
+  const controls = byId("controls");
+  const isAimedAt = (node) =>
+    node.dataset.node === controls.dataset.process && controls.matches(":hover, :has(:focus-visible)");
+  const current = nodes.find(isAimedAt) ?? nodes.find(isChosen) ?? faulty[0] ?? leader ?? nodes[0];
   if (!current) return;
   for (const node of nodes) node.ariaPressed = String(node === current);
   // The server decides this, as it does the next step.
-  const invites = leader && byId("banner").hasAttribute("data-can-spare-leader") && !byId("next-step");
+  const invites = current === leader && byId("banner").hasAttribute("data-can-spare-leader") && !byId("next-step");
   if (!isBusy && !resultTimer) show(byId("playground-result"), html`${invites ? INVITATION : ""}`);
-  const primary = current === leader && invites ? "kill" : cureOf(current);
-  const button = (verb) =>
-    html`<button class="${verb === primary && "primary"}" data-key="${verb}" data-verb="${verb}">${verb}</button>`;
-  byId("controls").dataset.process = current.dataset.node;
-  show(byId("controls"), html`<span>${nameOf(current)}</span>${verbsOf(current).map(button)}`);
-  for (const other of document.querySelectorAll("[data-verb]")) other.ariaDisabled = isBusy ? "true" : null;
+  const primary = invites ? "kill" : cureOf(current);
+  const button = (slot) => {
+    const usable = slot.find((verb) => verbsOf(current).includes(verb));
+    const [verb, look] = usable ? [usable, usable === primary && "primary"] : [slot[0], "unusable"];
+    return html`<button class="${look}" data-key="${slot[0]}" data-verb="${verb}">${verb}</button>`;
+  };
+  controls.dataset.process = current.dataset.node;
+  show(controls, html`<span>${nameOf(current)}</span>${SLOTS.map(button)}`);
+  for (const other of document.querySelectorAll("[data-verb]"))
+    other.ariaDisabled = isBusy || other.matches(".unusable") ? "true" : null;
 }
 
 export function selectProcess(event) {
   const node = event.target.closest("[data-verbs]");
   if (!node || (event.type === "keydown" && !["Enter", " "].includes(event.key))) return;
   event.preventDefault();
-  chosenProcess = node.dataset.node;
+  chosenProcess = byId("controls").dataset.process = node.dataset.node;
   showControls();
 }
 
 // `name` is undefined for a command that acts on the whole cluster.
 export async function control(verb, name) {
-  if (isBusy) return;
   isBusy = true;
   chosenProcess = name ?? chosenProcess;
   endReplay();
@@ -128,10 +171,11 @@ export async function control(verb, name) {
   clearTimeout(resultTimer);
   output.textContent = `Running: bazaar cluster ${verb} …`;
   output.classList.remove("bad");
-  const headers = { "X-Playground-Token": sessionStorage.getItem("playground-token") };
-  const { data, error } = await call("/ui/control", { body: { verb, name }, headers, timeoutMs: CONTROL_TIMEOUT_MS });
-  isBusy = false;
-  showControls();
+  const { data, error } = await sendControl({ verb, name });
+  setTimeout(() => {
+    isBusy = false;
+    showControls();
+  }, REST_MS);
   output.classList.toggle("bad", Boolean(error));
   // The page shows the steps of an election or a catch-up itself.
   const lines = data?.output.split("\n").filter((line) => !/^( |\d+ ms )/.test(line));

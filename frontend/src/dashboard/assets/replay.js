@@ -10,7 +10,7 @@ let player;
 
 // Without a key, these are the steps of the newest timeline.
 function stepsOf(key) {
-  const timeline = document.querySelector(key ? `.failover[data-key="${key}"]` : ".failover");
+  const timeline = document.querySelector(key ? `.failover[data-key="${key}"]` : ".failover:has(.step)");
   return timeline ? [...timeline.querySelectorAll(".step")] : [];
 }
 
@@ -49,7 +49,9 @@ function scrollToStep(step) {
   if (!step) return;
   const list = byId("part-failovers");
   const [outer, inner] = [list.getBoundingClientRect(), step.getBoundingClientRect()];
-  list.scrollTop += Math.max(0, inner.bottom - outer.bottom) + Math.min(0, inner.top - outer.top);
+  // The headline covers the top of the list.
+  const top = outer.top + (step.closest(".failover").querySelector(".title")?.offsetHeight ?? 0);
+  list.scrollTop += Math.max(0, inner.bottom - outer.bottom) + Math.min(0, inner.top - top);
 }
 
 function goToStep(key, number) {
@@ -97,7 +99,16 @@ export function handleReplayKey(event) {
   stepByHand(steps);
 }
 
-// A very long timeline scrolls. Its newest step stays in view, unless the user is reading another one.
+// The key or the text of the headline at the last update.
+let knownHeadline;
+
+// A new headline comes into view. So does the newest step of its timeline, unless the user is reading another one.
 export function scrollToNewestStep() {
-  if (!replay && !document.querySelector(".failover[open]")) scrollToStep(byId("outage") ?? stepsOf().at(-1));
+  if (replay) return;
+  const list = byId("part-failovers");
+  const first = list.firstElementChild;
+  const headline = first.dataset.key ?? first.textContent;
+  if (headline !== knownHeadline) list.scrollTop = 0;
+  knownHeadline = headline;
+  if (!list.querySelector("[open]")) scrollToStep(first.querySelector("div.failover li:last-child > .step"));
 }

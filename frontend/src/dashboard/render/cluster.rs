@@ -44,10 +44,17 @@ pub(super) fn diagram(view: &View, verbs: Verbs<'_>) -> Markup {
         problem => readiness(problem.is_none()),
     };
     let is_reachable = |id: &_| view.replicas.iter().any(|replica| replica.id == *id && replica.is_reachable());
+    let marked = |replica: &ReplicaState| {
+        let node = replica_node(replica, verbs);
+        let looks_well = matches!(node.look, Look::Leader | Look::Follower) && !node.is_cut && !node.lacks_quorum;
+        let mut findings = view.condition.findings.iter().filter(|_| looks_well);
+        let finding = findings.find(|finding| finding.suspects.contains(&Process::Replica(replica.id)));
+        Node { finding: finding.map(|finding| finding.what.clone()), ..node }
+    };
     let picture = Picture {
         frontend: readiness(view.knows_leader),
         catalog: Node { verbs: buttons(verbs("catalog"), catalog.look != Look::Down), ..catalog },
-        replicas: view.replicas.iter().map(|replica| (replica.id, replica_node(replica, verbs))).collect(),
+        replicas: view.replicas.iter().map(|replica| (replica.id, marked(replica))).collect(),
         route: view.route.filter(is_reachable),
         publisher: view.leader().filter(|_| view.catalog_problem.is_none()).map(|leader| leader.id),
         messages: view.leader().map(|leader| copies(leader, &view.replicas)).unwrap_or_default(),
@@ -76,16 +83,21 @@ pub(super) fn next_step(view: &View, verbs: Verbs<'_>) -> Markup {
         let needed = if verb == Verb::Heal { Verb::Pause } else { verb };
         verbs(&name).contains(&needed).then(|| (verb.as_str(), key, Audience::Public.name(&process)))
     });
+    let words = match (&button, step) {
+        (Some(("heal", ..)), _) => Some("cluster heal".into()),
+        (Some((verb, key, _)), _) => Some(format!("cluster {verb} {key}")),
+        (_, NextStep::ReplaceCorrupt(_)) => Some("members replace --help".into()),
+        (_, NextStep::Recover) => Some("recover --help".into()),
+        // The other sentences need no command, or one that depends on the service manager.
+        _ => step.command(),
+    };
     html! {
         p #next-step role="status" {
             strong { "Next step: " } (step.sentence(|it| Audience::Public.name(it))) ". "
             @if let Some((verb, key, name)) = &button {
                 span.local data-process=(key) { button.primary type="button" data-verb=(verb) { (verb) " " (name) } }
             }
-            span.command {
-                @if let Some(words) = step.command() { "Run " code { "bazaar " (words) } }
-                @else { code { "bazaar status" } " says how." }
-            }
+            @if let Some(words) = &words { span.command { "Run " code { "bazaar " (words) } } }
         }
     }
 }
@@ -140,7 +152,7 @@ fn replica_node(replica: &ReplicaState, verbs: Verbs<'_>) -> Node {
         _ => (Look::Waiting, ""),
     };
     let state = format!("{}, term {}{remark}", health.role_name(), health.term);
-    Node { look, state, is_cut: health.isolated, lacks_quorum: replica.has_lost_majority(), verbs }
+    Node { look, state, is_cut: health.isolated, lacks_quorum: replica.has_lost_majority(), finding: None, verbs }
 }
 
 #[cfg(test)]
@@ -224,7 +236,8 @@ mod tests {
         let start = || NextStep::Start(vec![Process::Replica(2)]);
         assert!(shown(start(), &[Verb::Restart]).contains("data-verb=\"restart\">restart replica 2<"));
         assert!(shown(NextStep::Heal(1), &[Verb::Pause]).contains("data-verb=\"heal\""));
-        assert!(!shown(start(), &[]).contains("<button") && shown(start(), &[]).contains("bazaar status"));
+        assert!(shown(start(), &[Verb::Restart]).contains("<code>bazaar cluster restart 2</code>"));
+        assert!(shown(start(), &[]).ends_with("start replica 2. </p>"));
         assert!(shown(NextStep::Replace(2), &[Verb::Restart]).contains("<code>bazaar members replace 2</code>"));
         assert!(!next_step(&fixtures::view(), &|_| &[]).into_string().contains("next-step"));
     }

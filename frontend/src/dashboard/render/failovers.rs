@@ -92,7 +92,7 @@ fn short_time(unix_ms: u64, now: UnixMs) -> String {
     time.strip_prefix(today.split(' ').next().unwrap_or_default()).unwrap_or(&time).trim_start().to_owned()
 }
 
-/// Describes why the replicas commit nothing at the moment; `None` if they do, or if the cause is not theirs to fix.
+/// Describes why the replicas commit nothing at the moment; `None` if they do, or if the cause lies elsewhere.
 fn outage(view: &View) -> Option<Markup> {
     let (headline, explanation) = match view.condition.blocker? {
         Blocker::Quorum => (
@@ -106,7 +106,8 @@ fn outage(view: &View) -> Option<Markup> {
              slow or broken. Trades wait until a majority stores them.",
         ),
         Blocker::Leader => ("No leader", "A majority is running. Trades wait until it has elected a leader."),
-        Blocker::NotBootstrapped | Blocker::LostCluster | Blocker::NoSpace | Blocker::Frontend => return None,
+        Blocker::NoSpace => ("No disk space", "Too few replicas have room for new entries, so trades are rejected."),
+        Blocker::NotBootstrapped | Blocker::LostCluster | Blocker::Frontend => return None,
     };
     Some(html! {
         p #outage .headline { (headline) }

@@ -51,10 +51,12 @@ pub(super) fn page(parts: Option<&Parts>, is_playground: bool) -> Markup {
         header {
             h1 { "Stock bazaar" }
             nav #views aria-label="Views" hidden { a href="#/cluster" { "Cluster" } a href="#/market" { "Market" } }
+            @if is_playground { p #trading-notice { "Trade slowly is on " button #stop-trading type="button" { "Stop" } } }
             (part("state"))
             p #signed-in hidden { span #sender { } " " button #sign-out type="button" { "Sign out" } }
         }
         div #disconnected role="alert" hidden { }
+        div #locked role="alert" hidden { }
         (sign_in_form())
         noscript { p { "Trading and signing in need JavaScript." } }
         main #main hidden[parts.is_none()] {

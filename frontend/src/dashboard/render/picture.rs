@@ -39,6 +39,8 @@ pub(super) struct Node {
     pub(super) is_cut: bool,
     /// Whether the replica cannot reach a majority. It then looks as if waiting, whatever its role.
     pub(super) lacks_quorum: bool,
+    /// What the status says about a process that looks well otherwise.
+    pub(super) finding: Option<String>,
     /// The buttons.
     pub(super) verbs: Vec<Verb>,
 }
@@ -46,7 +48,7 @@ pub(super) struct Node {
 impl Node {
     /// A node without buttons.
     pub(super) fn new(look: Look, state: impl Into<String>) -> Self {
-        Self { look, state: state.into(), is_cut: false, lacks_quorum: false, verbs: Vec::new() }
+        Self { look, state: state.into(), is_cut: false, lacks_quorum: false, finding: None, verbs: Vec::new() }
     }
 }
 
@@ -230,6 +232,11 @@ fn process(key: &str, node: &Node, at: Point, radius: Option<f64>) -> Markup {
             text y=(format!("{:.1}em", 0.35 - LINE_HEIGHT_EM * lines.len() as f64 / 2.0)) {
                 tspan.name { tspan.prefix { (prefix) } (key) }
                 @for line in &lines { " " tspan x="0" dy={ (LINE_HEIGHT_EM) "em" } { (line) } }
+            }
+            @if let Some(finding) = &node.finding {
+                @let corner = radius.map_or(ring::BOX_HALF, |radius| Point { x: 0.75 * radius, y: 0.75 * radius });
+                title { (finding) }
+                g.mark transform={ "translate(" (Point { y: -corner.y, ..corner }) ")" } { circle r="12" { } text y="0.35em" { "!" } }
             }
         }
     }

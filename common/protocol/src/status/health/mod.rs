@@ -162,7 +162,7 @@ pub enum Blocker {
     NotBootstrapped,
     /// The replicas are missing the data of the cluster that the catalog or a frontend remembers.
     LostCluster,
-    /// Too few voting replicas are reachable.
+    /// Too few voting replicas are reachable, or too many are isolated.
     Quorum,
     /// A quorum responds, but too few replicas reach each other and store entries.
     Stalled,
@@ -220,7 +220,11 @@ pub fn assess(
         summary: audience.summary(&diagnosis),
         findings: diagnosis.findings.iter().map(view).collect(),
         next_steps,
-        blocker: diagnosis.blocker(),
+        blocker: diagnosis.blocker().map(|blocker| match blocker {
+            // An isolated replica responds to us, but is of no use to the others.
+            Blocker::Stalled | Blocker::Leader if overview.lacks_quorum() => Blocker::Quorum,
+            other => other,
+        }),
         can_spare_leader: is_healthy && matches!(diagnosis.verdict, Verdict::Trading { spare: 1.., .. }),
     }
 }

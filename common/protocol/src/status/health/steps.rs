@@ -172,6 +172,9 @@ impl NextStep {
         match self {
             Self::Init => Some("init".into()),
             Self::Replace(id) => Some(format!("members replace {id}")),
+            Self::FinishOrAbandon(id, old) | Self::ReplaceOld(id, old) => {
+                Some(format!("members replace {id} --discard-orders {old}"))
+            }
             Self::Add(id) => Some(format!("members add {id}")),
             Self::Transfer(id) => Some(format!("members transfer {id}")),
             Self::Finalize => Some("finalize".into()),

@@ -46,7 +46,6 @@ pub(super) fn advice(step: &NextStep, survey: &Survey, local: Option<&LocalClust
             let reset = hint::command("cluster reset");
             return format!("if the replicas' data is gone, restore a backup, or start over with: {reset}");
         }
-        NextStep::FinishOrAbandon(id, old) | NextStep::ReplaceOld(id, old) => hint::replace_old(*id, old).to_string(),
         NextStep::ReplaceCorrupt(id) if controls(Name::Replica(*id)) => {
             hint::command(format!("cluster replace {id}")).to_string()
         }
