@@ -22,7 +22,12 @@ async fn exported_stocks_import_back_unchanged() -> Result<()> {
     for name in names {
         bazaar(&cluster, &format!("stocks add --price 4.20 --quantity 9 --sellers anyone -- {name}"))?;
     }
-    for line in ["stocks set 17 --max-quantity 9 --max-per-account 2", "basket new buy 0017 2 --hold-seconds 600"] {
+    for line in [
+        "stocks set 17 --max-quantity 9 --max-per-account 2",
+        "stocks set =1+1 --open false",
+        "stocks set SEPT2 --open false",
+        "basket new buy 0017 2 --hold-seconds 600",
+    ] {
         bazaar(&cluster, line)?;
     }
     let exported = bazaar(&cluster, "stocks --output csv")?;
@@ -33,7 +38,13 @@ async fn exported_stocks_import_back_unchanged() -> Result<()> {
     bazaar(&cluster, &import)?;
     ensure!(bazaar(&cluster, "stocks --output csv")? == exported);
 
-    for line in ["stocks set 0017 --max-quantity 10 --price 1", "stocks remove 17", "stocks remove =1+1", &import] {
+    for line in [
+        "stocks set 0017 --max-quantity 10 --price 1",
+        "stocks set SEPT2 --open true",
+        "stocks remove 17",
+        "stocks remove =1+1",
+        &import,
+    ] {
         bazaar(&cluster, line)?;
     }
     let without_versions =

@@ -26,7 +26,7 @@ impl Item for StockView {
     const FIELD: &str = "stocks";
     const COLUMNS: &[&str] = &["NAME", "PRICE", "QUANTITY", "VOLUME", "VERSION", "HELD", "ON HAND", "RULES"];
     const CSV_HEADER: &str =
-        "name,price,quantity,on_hand,held,open,sellers,max_quantity,max_per_account,trade_volume,version";
+        "name,price,quantity,on_hand,held,is_open,sellers,max_quantity,max_per_account,trade_volume,version";
 
     fn json(&self, json: Json<'_>) {
         json.write(self);

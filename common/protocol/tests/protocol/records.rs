@@ -213,7 +213,7 @@ fn every_fault_in_a_file_with_stocks_is_named_with_its_line() {
         "line 3: price has \"0.005\": expected a price from 0 to 1000000000, with at most two decimals",
         "line 4: quantity has \"-1\": expected a whole number from 0 to 1000000000000000",
         "line 5: price has no value",
-        "line 7: unknown field \"colour\", expected one of name, price, quantity, max_quantity, sellers, max_per_account",
+        "line 7: unknown field \"colour\", expected one of name, price, quantity, max_quantity, sellers, max_per_account, is_open",
     ];
     assert_eq!(error(toml), expected.join("; "));
     let csv = "name,price,quantity,max_quantity\nA,1,1,\nB,1,1\nA,2,1,0\nC,free,7,5\nD,1,7,5\nA,2,1,\n";

@@ -63,6 +63,7 @@ impl Entry {
                 "max_quantity" => numbers::maximum(value).map(|parsed| values.max_quantity = Some(parsed)),
                 "sellers" => value.to_lowercase().parse().map(|parsed| values.sellers = Some(parsed)),
                 "max_per_account" => numbers::maximum(value).map(|parsed| values.max_per_account = Some(parsed)),
+                "is_open" => truth(value).map(|parsed| values.open = Some(parsed)),
                 _ => unreachable!("{field} is not one of {FIELDS:?}"),
             };
             if let Err(invalid) = parsed {
@@ -72,7 +73,9 @@ impl Entry {
         if faults.count > earlier_faults {
             return None;
         }
-        if let Some((quantity, max)) = quantity.zip(values.max_quantity.flatten())
+        // Returns can leave an existing stock above its maximum, and its export must still be accepted.
+        if purpose == Purpose::Add
+            && let Some((quantity, max)) = quantity.zip(values.max_quantity.flatten())
             && quantity > max
         {
             faults.add(self.line, format!("the quantity of {quantity} exceeds max_quantity, which is {max}"));
@@ -80,6 +83,11 @@ impl Entry {
         values.quantity = quantity.map(|on_hand| QuantityChange::Count { on_hand, since: None });
         Some(Row { name: name?, values })
     }
+}
+
+/// Parses `true` or `false`, which a spreadsheet writes in capitals.
+fn truth(text: &str) -> Result<bool, InvalidValue> {
+    text.to_lowercase().parse().map_err(|_| InvalidValue("expected true or false".into()))
 }
 
 /// Parses the name of a stock, with a more specific error where there is one.

@@ -40,7 +40,9 @@ use self::{entry::Faults, totals::Verdict};
 use crate::{config::ConfigError, input, text::abridged};
 
 /// The fields that a file can specify for a stock.
-pub const FIELDS: [&str; 6] = ["name", "price", "quantity", "max_quantity", "sellers", "max_per_account"];
+///
+/// The last one is not called `open`, because lists of share prices have such a column.
+pub const FIELDS: [&str; 7] = ["name", "price", "quantity", "max_quantity", "sellers", "max_per_account", "is_open"];
 /// A parser gives up after this many entries. They are more than [`STOCKS_MAX`], because some may be totals rows.
 const ENTRIES_MAX: usize = STOCKS_MAX + STOCKS_MAX / 20;
 /// The maximum size of one CSV row or TOML table. Parsing either takes many times its size in memory.
@@ -64,6 +66,10 @@ pub fn parse_stocks(text: &str) -> Result<Vec<Listing>, ConfigError> {
     // The other checks of `doubts` are left out. They can be false alarms, which must not keep a server down.
     if let Some(Row { name, .. }) = import.stocks.iter().find(|row| names::has_exponent(row.name.as_str())) {
         return Err(ConfigError(format!("line {}: {name} {}", import.lines[name], names::ROUNDED)));
+    }
+    if let Some(Row { name, .. }) = import.stocks.iter().find(|row| row.is_closed()) {
+        let line = import.lines[name];
+        return Err(ConfigError(format!("line {line}: {name} cannot start closed; add it with 'bazaar stocks import'")));
     }
     let listing = |row: &Row| Listing {
         key: IdempotencyKey::new(&format!("initial-listing:{}", row.name)).expect("a short ASCII key"),
@@ -101,6 +107,11 @@ pub struct Row {
 }
 
 impl Row {
+    /// Whether the file says that the stock is closed. [`Self::to_list`] cannot express that.
+    pub fn is_closed(&self) -> bool {
+        self.values.open == Some(false)
+    }
+
     /// The change that lists the stock; `None` if the price or the quantity is missing.
     pub fn to_list(&self) -> Option<ListingChange> {
         let Update { price, quantity, max_quantity, sellers, max_per_account, .. } = self.values;

@@ -59,8 +59,8 @@ Examples:
   bazaar stocks import config/stocks.toml
   bazaar stocks import - --output json
 
-A CSV file needs a header with the columns name, price and quantity; max_quantity, sellers and max_per_account are \
-optional. Other columns are reported and ignored; '--column max_quantity=' ignores an optional one. Numbers such as \
+A CSV file needs a header with the columns name, price and quantity; max_quantity, sellers, max_per_account and \
+is_open are optional. Other columns are reported and ignored; '--column max_quantity=' ignores an optional one. Numbers such as \
 4,20 and 1,234.50 are read, but not an ambiguous 1.500, and nothing is rounded. The whole file is validated before \
 anything changes. If adding is interrupted, rerun the command to resume.
 
@@ -94,6 +94,7 @@ pub(super) struct ImportArgs {
 
 /// How many batches are sent in parallel, so that the leader decides one while the replicas store another.
 const BATCHES_AT_ONCE: usize = 4;
+const _: () = assert!(BATCH_LISTINGS_MAX.is_multiple_of(2), "a batch must not split a pair of changes");
 
 /// Parses a value of `--column`, such as `name=SKU`, into the field and the CSV column that has it.
 fn parse_column(text: &str) -> Result<(String, String), String> {
@@ -135,10 +136,20 @@ pub(super) async fn run(context: &Context, args: &ImportArgs) -> Result<()> {
     }
     let mut report = ImportReport::new(args.dry_run, import.notes, args.without_quantities());
     let mut changes = Vec::new();
+    // A new stock is listed and closed in the same batch, so that an interrupted import cannot leave it on sale. A batch
+    // has an even size, so these pairs come first.
+    let mut pairs = Vec::new();
     let mut undated = Vec::new();
     for row in import.stocks.iter().filter(|row| !doubts.contains_key(&row.name)) {
         match existing.plan(row, purpose, &mut report) {
-            Ok(change) => changes.extend(change.map(|change| Listing { reference: args.reference.clone(), ..change })),
+            Ok(None) => {}
+            Ok(Some(change)) => {
+                let change = Listing { reference: args.reference.clone(), ..change };
+                match plan::closing(row, &change) {
+                    Some(closing) => pairs.extend([change, closing]),
+                    None => changes.push(change),
+                }
+            }
             Err(reason) if reason.is::<UndatedCount>() => undated.push(row.name),
             Err(reason) => drop(report.rejected.insert(row.name, reason.to_string())),
         }
@@ -167,7 +178,8 @@ pub(super) async fn run(context: &Context, args: &ImportArgs) -> Result<()> {
             let reasons = report.rejected.iter().map(|(name, reason)| format!("{name}: {reason}"));
             bail!(invalid(abridged(reasons, EXPLAINED_MAX, "; ") + &way_out));
         }
-        apply(context, &target, cluster.as_ref(), &changes, purpose, &mut report).await?;
+        pairs.append(&mut changes);
+        apply(context, &target, cluster.as_ref(), &pairs, purpose, &mut report).await?;
     }
     context.printer.print(&report);
     let rejected = counted(report.rejected.len() as u64, "stock");
@@ -229,14 +241,14 @@ async fn apply(
     use ErrorKind::{AlreadyListed, QuantityLimit, StockChanged, StockNotFound};
 
     let caller = context.frontend.caller();
-    let progress = progress_bar(context.printer.format, changes.len() as u64).with_message("stocks imported");
+    let progress = progress_bar(context.printer.format, changes.len() as u64).with_message("changes imported");
     let abort = |name: StockName, failure: Failure| {
         progress.finish_and_clear();
         let why = (target.explain)(&target.url, &failure);
         let is_full = failure.kind() == Some(ErrorKind::TooManyStocks);
         let next = if is_full { "removed stocks count too" } else { "run this again to continue" };
         let (done, count) = (progress.position(), changes.len());
-        CliError::caused_by(&failure, format!("{name} failed after {done} of {count} stocks: {why}; {next}"))
+        CliError::caused_by(&failure, format!("{name} failed after {done} of {count} changes: {why}; {next}"))
     };
     let send = |batch| async move {
         (batch, retrying(OUTAGE_TIMEOUT, || change_stocks(caller, &target.url, batch, cluster)).await.result)

@@ -46,8 +46,10 @@ impl Existing {
             None => name.check_listable()?,
         }
         let change = row.to_list().context("a new stock needs a price and a quantity")?;
+        let listing = Listing::new(new_key(), name, change);
+        decide_listing(None, 0, &listing)?;
         report.added.push(name);
-        Ok(Some(Listing::new(new_key(), name, change)))
+        Ok(Some(listing))
     }
 
     fn movement(&self, name: StockName) -> Option<Movement> {
@@ -81,6 +83,7 @@ impl Existing {
             sellers,
             max_quantity,
             max_per_account,
+            is_open: stock.open,
             ..Stock::new(name, price, on_hand)
         };
         if purpose == Purpose::Update
@@ -102,6 +105,7 @@ impl Existing {
             max_quantity: row.values.max_quantity.filter(|new| *new != max_quantity),
             sellers: row.values.sellers.filter(|new| *new != sellers),
             max_per_account: row.values.max_per_account.filter(|new| *new != max_per_account),
+            open: row.values.open.filter(|new| *new != stock.open),
             ..Update::default()
         };
         if purpose == Purpose::Add || update == Update::default() {
@@ -109,7 +113,7 @@ impl Existing {
             report.other_prices.extend(update.price.map(|price_in_file| OtherPrice { name, price, price_in_file }));
             report.other_quantities.extend(update.quantity.map(|_| name));
             report.unapplied_max_quantities.extend(update.max_quantity.map(|_| name));
-            if update.sellers.is_some() || update.max_per_account.is_some() {
+            if update.sellers.is_some() || update.max_per_account.is_some() || update.open.is_some() {
                 report.other_rules.push(name);
             }
             return Ok(None);
@@ -126,6 +130,13 @@ impl Existing {
     }
 }
 
+/// Returns the change that closes the stock of a `row` that `listing` adds, if the file says that it is closed.
+pub(super) fn closing(row: &Row, listing: &Listing) -> Option<Listing> {
+    let close = ListingChange::Update(Update { open: Some(false), ..Update::default() });
+    let is_needed = row.is_closed() && matches!(listing.change, ListingChange::List { .. });
+    is_needed.then(|| Listing { key: new_key(), change: close, ..listing.clone() })
+}
+
 /// Describes each value that differs between two states of a stock, for example as `price 9.99 -> 10.49`.
 fn differences(old: &Stock, new: &Stock) -> Vec<String> {
     let maximum = |max: Option<u64>| max.map_or_else(|| "none".into(), |max| max.to_string());
@@ -135,6 +146,7 @@ fn differences(old: &Stock, new: &Stock) -> Vec<String> {
         difference("max_quantity", maximum(old.max_quantity), maximum(new.max_quantity)),
         difference("sellers", old.sellers, new.sellers),
         difference("max_per_account", maximum(old.max_per_account), maximum(new.max_per_account)),
+        difference("is_open", old.is_open, new.is_open),
     ];
     changed.into_iter().flatten().collect()
 }

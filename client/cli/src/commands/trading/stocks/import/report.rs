@@ -35,7 +35,7 @@ pub(super) struct ImportReport {
     pub(super) other_quantities: Vec<StockName>,
     /// The unchanged stocks for which the file has a different `max_quantity`.
     pub(super) unapplied_max_quantities: Vec<StockName>,
-    /// The unchanged stocks for which the file has different `sellers` or a different `max_per_account`.
+    /// The unchanged stocks for which the file has different `sellers`, `max_per_account` or `is_open`.
     pub(super) other_rules: Vec<StockName>,
     /// The removed stocks for which the file lacks a price or a quantity. They stay removed.
     pub(super) removed: Vec<StockName>,
