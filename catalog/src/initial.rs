@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use bazaar_protocol::text::command_line;
+use bazaar_protocol::operations::command_line;
 use bazaar_runtime::{http::listings::new_key, link::replicas::Replicas};
 use bazaar_shop::{
     Listing, Rejection, StockName,

@@ -16,7 +16,7 @@
 //! | [`input`] | Numbers and other text that people type. |
 //! | [`status`] | What processes report about themselves, and what that means for the cluster. |
 //! | [`delay_budget`], [`monotonic_time`] | Lease arithmetic shared by several servers. |
-//! | [`limits`], [`text`] | Request size limits and human-readable operations. |
+//! | [`limits`], [`operations`], [`text`] | Request size limits, operations as text, and escaping. |
 //!
 //! # Invariants
 //!
@@ -64,6 +64,7 @@ pub mod limits;
 mod log_position;
 #[cfg(feature = "internal")]
 pub mod monotonic_time;
+pub mod operations;
 #[cfg(feature = "internal")]
 pub mod query;
 mod replica_id;

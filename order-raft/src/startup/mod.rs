@@ -35,6 +35,7 @@
 pub mod joining;
 pub(crate) mod repair;
 pub mod run;
+mod stopper;
 
 use tokio::net::TcpListener;
 

@@ -31,7 +31,8 @@ use crate::{
     replica::start::{Stores, start},
     startup::{
         Listeners, joining,
-        repair::{Corrupt, Stopper},
+        repair::Corrupt,
+        stopper::{Stopper, fault_before_restart},
     },
     state_machine::{ReplicatedState, index_of, store::LastApplied},
 };
@@ -98,7 +99,7 @@ async fn run_until(
         listeners: &listeners,
         shutdown: &shutdown,
     };
-    let before_restart = super::repair::fault_before_restart();
+    let before_restart = fault_before_restart();
     if let Some((_, fault)) = before_restart.as_ref().filter(|(_, fault)| fault.is_incompatible()) {
         return corrupt.wait_for_upgrade(fault).await;
     }

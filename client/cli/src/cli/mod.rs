@@ -25,7 +25,7 @@ use crate::{
         experiments::{bench, failover, sweep, tour, workload},
         operations::{
             backup::{self, recover, restore},
-            certs, check, cluster, config, deploy, init, log, members, ready, setup, status, tokens,
+            certs, check, cluster, config, deploy, finalize, init, log, members, ready, setup, status, tokens,
         },
         trading::{account, basket, orders, query, stocks, trade},
     },
@@ -136,7 +136,7 @@ pub enum Command {
     /// List, add, remove or replace cluster members.
     Members(members::MembersArgs),
     /// Make an upgrade final, which turns on the new release's features.
-    #[command(after_help = members::FINALIZE_EXAMPLES)]
+    #[command(after_help = finalize::EXAMPLES)]
     Finalize,
     /// Measure failover time under load, then verify all data.
     Failover(failover::FailoverArgs),
@@ -352,7 +352,7 @@ async fn dispatch(context: Context, command: Command) -> Result<()> {
         Command::Init(args) => init::run(&context, args).await,
         Command::Ready(args) => ready::run(&context, args).await,
         Command::Members(args) => members::run(&context, args).await,
-        Command::Finalize => members::finalize(&context).await,
+        Command::Finalize => finalize::run(&context).await,
         Command::Failover(args) => failover::run(&context, args).await,
         Command::Log(args) => log::run(&context, args).await,
         Command::Backup(args) => backup::run(&context, args).await,

@@ -22,7 +22,7 @@ use std::{
 };
 
 use bazaar_protocol::ReplicaId;
-use bazaar_protocol::text::{command_parts, shell_word};
+use bazaar_protocol::{operations::command_parts, text::shell_word};
 use bazaar_runtime::process::location::resolved;
 use bazaar_shop::Listing;
 

@@ -5,7 +5,7 @@ use bazaar_protocol::{
         ConfigError,
         stocks_file::{self, Import, Purpose, parse_stocks},
     },
-    text::command_line,
+    operations::command_line,
 };
 use bazaar_shop::{StockName, limits::STOCKS_MAX, operation::Update};
 use proptest::prelude::*;

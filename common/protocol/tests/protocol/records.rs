@@ -5,8 +5,8 @@ use bazaar_protocol::{
     api::{ErrorBody, trade_result},
     config::{ClusterConfig, stocks_file::parse_stocks},
     limits::MESSAGE_BYTES_MAX,
+    operations::command_line,
     query::Page,
-    text::command_line,
 };
 use bazaar_shop::{
     Cents, Command, IdempotencyKey, Order, Outcome, Quantity, Rejection, Side, StockName, Timestamp, Trade,

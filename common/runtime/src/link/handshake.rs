@@ -11,7 +11,7 @@ use bazaar_protocol::{
     api::{RELEASE_TOO_OLD, headers::CLUSTER_ID},
     internal::Protocol,
 };
-use bazaar_shop::version::{self, ClusterVersion};
+use bazaar_shop::version::ClusterVersion;
 use bytes::Bytes;
 use hyper_util::rt::TokioIo;
 use serde::{Deserialize, Serialize};
@@ -43,13 +43,8 @@ pub struct Hello<P> {
     /// `None` if the dialer has yet to learn its cluster.
     pub cluster: Option<ClusterId>,
     /// The newest cluster version that the dialer's binary supports.
-    #[serde(default = "first_version")]
     pub binary_version: ClusterVersion,
     pub details: P,
-}
-
-fn first_version() -> ClusterVersion {
-    version::FIRST
 }
 
 impl<P: Protocol> Hello<P> {

@@ -1,19 +1,17 @@
-//! `bazaar members` lists and changes the cluster membership, and `bazaar finalize` ends an upgrade of the members.
+//! `bazaar members` lists and changes the cluster membership.
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, bail};
 use bazaar_protocol::{
     ClusterId, ErrorKind, ReplicaId,
-    api::{Finalized, Health, MemberChange, MemberView, Members, Role, restore::SwitchRequest},
+    api::{Health, MemberChange, MemberView, Members, Role, restore::SwitchRequest},
     config::{ClusterConfig, ReplicaConfig},
-    status::health::ClusterState,
 };
 use clap::{Args, Subcommand};
 use futures::future::join_all;
 use serde::Serialize;
 
-use super::status;
 use crate::{
     api::{
         OUTAGE_TIMEOUT,
@@ -37,8 +35,8 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3_600);
 /// The command gives up if a new member cannot make progress for this long, for example because it is down.
 const BLOCKED_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a process that the operator has just started may take to respond.
-const START_TIMEOUT: Duration = Duration::from_secs(10);
-const PAUSE: Duration = Duration::from_millis(100);
+pub(super) const START_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const PAUSE: Duration = Duration::from_millis(100);
 /// Interval between progress messages.
 const NOTE_PERIOD: Duration = Duration::from_secs(2);
 /// The command requests a learner's promotion once it lags by at most this many log entries. The leader
@@ -51,15 +49,6 @@ Examples:
   bazaar members add 4
   bazaar members replace 3
   bazaar members transfer 2";
-
-/// The end of `bazaar finalize --help`.
-pub const FINALIZE_EXAMPLES: &str = "\
-Examples:
-  bazaar finalize
-
-Until then, the cluster behaves like the previous release, and you can install that again without losing an order. \
-Afterwards, you can go back only by restoring a backup from before, so take one first. The command refuses unless the \
-cluster is healthy and all its processes run the new release. It is safe to repeat.";
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
@@ -200,40 +189,6 @@ pub async fn run(context: &Context, args: MembersArgs) -> Result<()> {
     Ok(())
 }
 
-/// Runs `bazaar finalize`. The leader checks the releases of all processes that it is connected to. This command adds
-/// that the cluster must be healthy, because a new frontend or catalog that does not start is a reason to go back.
-pub async fn finalize(context: &Context) -> Result<()> {
-    let cluster = Cluster::new(context)?;
-    context.printer.wait_for("the replicas to respond", cluster.list()).await?;
-    context.must_match_url().await?;
-    let before = cluster.ask_leader(Replica::health).await?;
-    let started = Instant::now();
-    while before.binary_version > before.cluster_version
-        && let status = status::of_selected(context, &[]).await?
-        && status.state != ClusterState::Healthy
-    {
-        // The last process may have only just restarted.
-        let why = format!("cannot finalize the upgrade unless the cluster is healthy. {}", status.summary);
-        ensure!(started.elapsed() < START_TIMEOUT, CliError::new(Exit::Refused, why));
-        tokio::time::sleep(PAUSE).await;
-    }
-    let Finalized { cluster_version, .. } = cluster.ask_leader(Replica::finalize).await?;
-    // If a response was lost, the retry has found nothing left to change.
-    context.printer.print(&Finalized { cluster_version, changed: cluster_version > before.cluster_version });
-    Ok(())
-}
-
-impl Report for Finalized {
-    fn to_text(&self, _colour: bool) -> String {
-        let version = self.cluster_version;
-        if self.changed {
-            format!("finalized the upgrade to cluster version {version}")
-        } else {
-            format!("the cluster has version {version}, the newest that its servers support; nothing changed")
-        }
-    }
-}
-
 /// Does the same as `bazaar members replace ID`. The replica must already be running with an empty data directory.
 pub async fn replace(context: &Context, id: ReplicaId) -> Result<()> {
     run(context, MembersArgs { command: MembersCommand::Replace { id, discard_orders: None } }).await
@@ -257,7 +212,7 @@ pub async fn must_be_expendable(context: &Context, id: ReplicaId) -> Result<()> 
 }
 
 /// The configured replicas, with the requests that read and change their membership.
-struct Cluster {
+pub(super) struct Cluster {
     config: ClusterConfig,
     replicas: Vec<Replica>,
     printer: Printer,
@@ -265,14 +220,14 @@ struct Cluster {
 
 impl Cluster {
     /// Reads the configuration, and creates a client for each of its replicas.
-    fn new(context: &Context) -> Result<Self> {
+    pub(super) fn new(context: &Context) -> Result<Self> {
         let config = context.cluster()?;
         let replicas = Replica::all(&config, context.frontend.caller());
         Ok(Self { config, replicas, printer: context.printer })
     }
 
     /// Asks the leader for the members, or any replica if there is no leader.
-    async fn list(&self) -> Result<Members> {
+    pub(super) async fn list(&self) -> Result<Members> {
         if let Ok(leader) = first_leader(&self.replicas).await
             && let Ok(members) = leader.members().await
         {
@@ -419,7 +374,7 @@ impl Cluster {
 
     /// Sends a request to the leader. It retries for up to [`OUTAGE_TIMEOUT`] while there is no leader, and for up to
     /// [`CHANGE_TIMEOUT`] while another membership change is in progress.
-    async fn ask_leader<T>(&self, request: impl AsyncFn(&Replica) -> Result<T, Failure>) -> Result<T> {
+    pub(super) async fn ask_leader<T>(&self, request: impl AsyncFn(&Replica) -> Result<T, Failure>) -> Result<T> {
         let began = Instant::now();
         let mut had_leader_at = began;
         let mut has_noted = false;

@@ -6,6 +6,7 @@
 //! - **Inspecting.** [`ready`] asks one process, [`status`] asks all of them, [`check`] verifies the data, and [`log`]
 //!   shows the Raft log.
 //! - **Repairing.** [`members`] adds, removes and replaces replicas. [`backup`] saves and restores the data.
+//!   [`finalize`] ends an upgrade.
 //!
 //! Most of these commands talk directly to the replicas, at the addresses in the configuration. So they also work while
 //! no frontend is running.
@@ -16,6 +17,7 @@ pub mod check;
 pub mod cluster;
 pub mod config;
 pub mod deploy;
+pub mod finalize;
 pub mod init;
 pub mod log;
 pub mod members;

@@ -69,7 +69,9 @@ pub fn parse_stocks(text: &str) -> Result<Vec<Listing>, ConfigError> {
     }
     if let Some(Row { name, .. }) = import.stocks.iter().find(|row| row.is_closed()) {
         let line = import.lines[name];
-        return Err(ConfigError(format!("line {line}: {name} cannot start closed; add it with 'bazaar stocks import'")));
+        return Err(ConfigError(format!(
+            "line {line}: {name} cannot start closed; add it with 'bazaar stocks import'"
+        )));
     }
     let listing = |row: &Row| Listing {
         key: IdempotencyKey::new(&format!("initial-listing:{}", row.name)).expect("a short ASCII key"),
