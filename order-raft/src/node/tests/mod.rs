@@ -6,6 +6,7 @@
 mod access;
 mod admission;
 mod catalog;
+mod leadership;
 mod limits;
 mod membership;
 mod quorum;
