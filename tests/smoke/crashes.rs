@@ -1,6 +1,8 @@
 //! When a replica crashes, no order is lost or duplicated, and the replica catches up afterwards.
 
-use anyhow::{Result, ensure};
+use std::fs;
+
+use anyhow::{Context, Result, ensure};
 use bazaar_harness::{
     Cluster, Name,
     cluster::{LISTED_QUANTITY, REPLICAS},
@@ -43,7 +45,7 @@ async fn a_key_sent_a_hundred_times_across_a_failover_trades_once() -> Result<()
 }
 
 #[tokio::test]
-async fn a_replica_that_missed_purged_entries_gets_a_snapshot() -> Result<()> {
+async fn a_replica_gets_purged_entries_from_another_after_an_absence_or_the_loss_of_its_state() -> Result<()> {
     let mut cluster = Cluster::start_with("raft.snapshot_every_entries = 100\nraft.log_kept_entries = 20").await?;
     let absent = cluster.follower().await?;
     cluster.kill(Name::Replica(absent));
@@ -71,5 +73,39 @@ async fn a_replica_that_missed_purged_entries_gets_a_snapshot() -> Result<()> {
     cluster.kill(Name::Replica(absent));
     cluster.restart(Name::Replica(absent)).await?;
     cluster.check(Some(&records)).await?;
+    repair_from_an_older_state(&mut cluster).await
+}
+
+/// The leader loses its state, and the only other running replica lacks the last order. Their cluster has no leader
+/// until the repair, so the older state must do: the log has the rest. All replicas must have purged their logs.
+async fn repair_from_an_older_state(cluster: &mut Cluster) -> Result<()> {
+    let (leader, followers) = cluster.leader_and_followers().await?;
+    let (behind, gone) = (followers[0], followers[1]);
+    let applied = cluster.health(leader).await?.applied.context("the leader has applied nothing")?;
+    // With this snapshot, its state still reaches the start of the leader's log after a crash.
+    wait_until(format!("replica {behind} has a snapshot of entry {applied}"), || async {
+        cluster.client().post(format!("{}/admin/snapshot", cluster.admin_url(behind))).send().await.ok()?;
+        (cluster.raft(behind).await.ok()?.snapshot?.index >= applied).then_some(())
+    })
+    .await?;
+    cluster.kill(Name::Replica(behind));
+    let order = cluster.trade("last", "S1", "buy", 1).await?;
+    ensure!(order.0 == 200, "{order:?}");
+
+    cluster.kill(Name::Replica(leader));
+    cluster.kill(Name::Replica(gone));
+    let data = cluster.data(Name::Replica(leader));
+    for lost in ["state", "snapshots"] {
+        fs::remove_dir_all(data.join(lost))?;
+    }
+    cluster.launch(Name::Replica(behind))?;
+    cluster.wait_alive(Name::Replica(behind)).await?;
+    cluster.launch(Name::Replica(leader))?;
+    cluster.wait_logged(Name::Replica(leader), &format!("received an intact state from replica {behind}")).await?;
+    let again = wait_until("the cluster accepts trades", || async {
+        cluster.trade("last", "S1", "buy", 1).await.ok().filter(|(status, _)| *status == 200)
+    })
+    .await?;
+    ensure!(again == order, "{order:?} became {again:?}");
     Ok(())
 }

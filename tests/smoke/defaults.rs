@@ -80,6 +80,14 @@ async fn no_count_puts_a_sold_unit_on_sale_again() -> Result<()> {
         succeeds(cluster, &format!("{suggested} --key count")).await?;
         assert_eq!(shown(cluster, "Gala", &["on_hand"]).await?, json!([28]));
     }
+
+    // The same version number in another cluster says nothing about the sales in this one.
+    let version = cluster.stock("Gala").await?["version"].clone();
+    let elsewhere = format!("{set} --if-version {version}@another");
+    is_refused(cluster, &elsewhere, 5, "the cluster was restored or replaced").await?;
+    assert_eq!(shown(cluster, "Gala", &["on_hand"]).await?, json!([28]));
+    succeeds(cluster, &format!("{set} --if-version {version}@{}", cluster.created_id())).await?;
+    assert_eq!(shown(cluster, "Gala", &["on_hand"]).await?, json!([30]));
     succeeds(cluster, "check").await.map(drop)
 }
 

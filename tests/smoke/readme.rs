@@ -16,7 +16,8 @@ fn the_commands_of_the_readme_work() -> Result<()> {
     for command in ["scripts/test", "bazaar workload", "bazaar cluster kill leader", "/admin/raft", "bazaar check"] {
         ensure!(commands.contains(command), "the README does not show '{command}'");
     }
-    let output = Checkout::new()?.run(&commands)?;
+    let checkout = Checkout::new()?;
+    let output = checkout.run(&commands)?;
     let before_tour = output.split("This tour").next().unwrap_or_default();
     for shown in
         ["confirms that it leads term", "by replaying entr", "replica 3 installed a snapshot", "committed  blank"]
@@ -35,7 +36,22 @@ fn the_commands_of_the_readme_work() -> Result<()> {
     ] {
         ensure!(output.contains(shown), "{shown} is missing in:\n{output}");
     }
-    Ok(())
+    replace_spares_a_replica_that_the_quorum_needs(&checkout)
+}
+
+/// Needs a healthy cluster from `scripts/cluster start`.
+fn replace_spares_a_replica_that_the_quorum_needs(checkout: &Checkout) -> Result<()> {
+    let commands = r#"
+        export PATH="$PWD/target/release:$PATH"
+        bazaar cluster kill 1
+        pid=$(cat data/run/replica-2.pid)
+        if bazaar cluster replace 2 2>&1; then exit 1; fi
+        [ "$(cat data/run/replica-2.pid)" = "$pid" ]
+        [ ! -e data/replica-2.replaced-1 ]
+        bazaar buy GameStart 1"#;
+    let output = checkout.run(commands)?;
+    check_reason(&output, "cannot stop replica 2")?;
+    check_reason(&output, "voters would be healthy, which is not a majority")
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::{fs, net::TcpListener, process::Command};
 
 use anyhow::{Result, ensure};
-use bazaar_harness::{Cluster, Name, process::binary};
+use bazaar_harness::{Cluster, Name, cluster::REPLICAS, process::binary};
 
 /// Runs a process that must refuse to start; returns its error message.
 fn refusal(binary_name: &str, arguments: &[String]) -> Result<String> {
@@ -92,7 +92,7 @@ fn a_directory_that_cannot_be_written_is_named() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_directory_that_is_in_use_or_of_another_replica_is_refused() -> Result<()> {
+async fn directories_that_are_in_use_of_another_replica_or_all_emptied_are_refused() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     let (binary_name, mut arguments) = cluster.arguments(Name::Replica(1));
     let free = ["--service", "127.0.0.1:0", "--peers", "127.0.0.1:0", "--admin", "127.0.0.1:0"];
@@ -104,6 +104,16 @@ async fn a_directory_that_is_in_use_or_of_another_replica_is_refused() -> Result
     arguments[position] = "2".into();
     let error = refusal(binary_name, &arguments)?;
     ensure!(error.contains("replica 1, not of replica 2"), "{error}");
+
+    // The catalog remembers the cluster. A new one would sell its stocks again.
+    REPLICAS.into_iter().try_for_each(|id| cluster.wipe(id))?;
+    REPLICAS.into_iter().try_for_each(|id| cluster.launch(Name::Replica(id)))?;
+    cluster.wait_status("has run here").await?;
+    let reason = format!("the replicas are empty, but cluster {} has run here", cluster.created_id());
+    cluster.run_refused(&["init"], 5, &reason).await?;
+    for id in REPLICAS {
+        ensure!(cluster.health(id).await?.has_no_data(), "replica {id} has joined a new cluster");
+    }
     Ok(())
 }
 
