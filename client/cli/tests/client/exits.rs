@@ -89,6 +89,22 @@ async fn a_process_can_be_live_without_being_ready() {
 }
 
 #[tokio::test]
+async fn status_fails_if_no_replica_lets_it_in_although_the_frontend_trades() {
+    let fake = Fake::start().await;
+    let directory = tempfile::tempdir().unwrap();
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let service = listener.local_addr().unwrap();
+    let routes = axum::Router::new().fallback(async || {
+        let error = serde_json::json!({"error": {"code": 403, "message": "not an operator", "kind": "forbidden"}});
+        (axum::http::StatusCode::FORBIDDEN, axum::Json(error))
+    });
+    tokio::spawn(axum::serve(listener, routes).into_future());
+    let addresses = [fake.another().await, service, fake.another().await, fake.another().await];
+    let config = write_config(directory.path(), addresses);
+    ended(&bazaar(&fake, &["status", "--config", &config]).await, 1, "not permitted to read the status");
+}
+
+#[tokio::test]
 async fn invalid_arguments_have_exit_code_2() {
     let fake = Fake::start().await;
     ended(&bazaar(&fake, &["stocks", "--url", "nonsense"]).await, 2, "--url");

@@ -64,6 +64,12 @@ pub(crate) struct FakeState {
     pub(crate) authorizations: Vec<String>,
     /// Lookups return this version instead of the real one.
     pub(crate) shown_version: Option<u64>,
+    /// Lookups fail unless they accept a stale value.
+    pub(crate) is_stale: bool,
+    /// This many readiness probes get 503.
+    pub(crate) unready_probes: u32,
+    /// The number of trades in each batch.
+    pub(crate) batches: Vec<usize>,
     pub(crate) lookup_pause_ms: u64,
     /// Lookups wait while the test holds this lock.
     pub(crate) lookup_gate: Arc<tokio::sync::Mutex<()>>,
@@ -160,11 +166,12 @@ fn new_order(number: u64, stock: &StockView, side: Side, quantity: Quantity, key
 
 async fn serve(state: &Arc<Mutex<FakeState>>) -> SocketAddr {
     let routes = Router::new()
-        .route("/readyz", get(|| async { "ready" }))
+        .route("/readyz", get(readiness))
         .route("/token", get(|| async { Json(json!({"data": {"name": null, "scopes": ["read", "trade"]}})) }))
         .route("/stocks", get(stocks))
         .route("/stocks/{name}", get(stock))
         .route("/orders", post(trade).get(orders))
+        .route("/orders/batch", post(batch))
         .route("/orders/stream", get(stream))
         .route("/orders/{number}", get(order))
         .route("/orders/by-key/{key}", get(order_by_key))
@@ -275,7 +282,23 @@ async fn cancel(State(state): Shared, Path(id): Path<u64>) -> Json<Value> {
     Json(json!({"data": basket(id, "cancelled")}))
 }
 
-async fn stock(State(state): Shared, Path(name): Path<String>) -> Response {
+async fn readiness(State(state): Shared) -> Response {
+    let mut state = state.lock();
+    if state.unready_probes > 0 {
+        state.unready_probes -= 1;
+        return error(ErrorKind::NoQuorum);
+    }
+    "ready".into_response()
+}
+
+/// Acknowledges every trade, and applies none.
+async fn batch(State(state): Shared, Json(body): Json<Value>) -> Json<Value> {
+    let size = body["orders"].as_array().unwrap().len();
+    state.lock().batches.push(size);
+    Json(json!({"data": vec![json!({"transaction_number": 1}); size]}))
+}
+
+async fn stock(State(state): Shared, Path(name): Path<String>, query: Parameters) -> Response {
     let gate = Arc::clone(&state.lock().lookup_gate);
     drop(gate.lock().await);
     let pause_ms = state.lock().lookup_pause_ms;
@@ -285,7 +308,14 @@ async fn stock(State(state): Shared, Path(name): Path<String>) -> Response {
         return error(ErrorKind::StockNotFound);
     };
     let shown = StockView { version: state.shown_version.unwrap_or(stock.version), ..stock.clone() };
-    ([("x-cache", "hit")], Json(json!({"data": shown}))).into_response()
+    if !state.is_stale {
+        return ([("x-cache", "hit")], Json(json!({"data": shown}))).into_response();
+    }
+    if query.get("consistency").is_some_and(|wanted| wanted == "stale") {
+        return ([("x-consistency", "stale")], Json(json!({"data": shown}))).into_response();
+    }
+    let refusal = json!({"code": 503, "message": "no leader", "kind": ErrorKind::NoLeader, "stale_available": true});
+    (StatusCode::SERVICE_UNAVAILABLE, Json(json!({"error": refusal}))).into_response()
 }
 
 async fn trade(State(state): Shared, headers: HeaderMap, Json(body): Json<TradeBody>) -> Response {
@@ -475,6 +505,10 @@ async fn events(State(state): Shared, query: Parameters) -> Json<Value> {
     }
     for _ in 0..state.late_events {
         events.push(json!({"number": events.len() + 1, "time": time, "type": "stock_changed", "changes": []}));
+    }
+    // All events have the same time.
+    if query.get("since").is_some_and(|since| since.parse::<Timestamp>().unwrap().millis() > time.millis()) {
+        events.clear();
     }
     let rest = events.into_iter().skip(number(&query, "after").unwrap_or(0) as usize);
     let (page, next) = state.page(&query, "number", rest);

@@ -4,6 +4,7 @@ mod commands;
 mod exits;
 mod fake;
 mod files;
+mod flags;
 mod lists;
 mod pages;
 mod stocks;
