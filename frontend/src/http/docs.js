@@ -2,10 +2,15 @@
 
 const STREAM_MS = 3000;
 
-// Swagger UI shows a response only when it has ended, so a stream is ended after a few seconds.
+/**
+ * Swagger UI shows a response only when it has ended, so a stream is ended after a few seconds.
+ *
+ * @param {string} url
+ * @param {RequestInit} options
+ */
 async function fetchBriefly(url, options) {
   const response = await fetch(url, options);
-  if (!response.headers.get("Content-Type")?.startsWith("text/event-stream")) return response;
+  if (!response.body || !response.headers.get("Content-Type")?.startsWith("text/event-stream")) return response;
   const note = `: this page stops reading after ${STREAM_MS / 1000} seconds; use curl -N to follow the stream\n`;
   const ending = new TransformStream({
     start(stream) {
@@ -17,12 +22,13 @@ async function fetchBriefly(url, options) {
 }
 
 window.onload = () => {
-  window.ui = SwaggerUIBundle({
+  const page = /** @type {typeof window & { SwaggerUIBundle(settings: object): unknown, ui: unknown }} */ (window);
+  page.ui = page.SwaggerUIBundle({
     dom_id: "#swagger-ui",
     url: "/openapi.json",
     deepLinking: true,
     // By default, Swagger UI would send the description to an external service.
     validatorUrl: "none",
-    requestInterceptor: (request) => Object.assign(request, { userFetch: fetchBriefly }),
+    requestInterceptor: (/** @type {object} */ request) => Object.assign(request, { userFetch: fetchBriefly }),
   });
 };
