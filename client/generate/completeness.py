@@ -32,7 +32,7 @@ const bazaar = new Bazaar({ urls: ["http://127.0.0.1:1"] });
 // A call accepts its options before it looks at the signal.
 const signal = AbortSignal.abort("accepted");
 const check = (result: any) => assert.rejects(result.next?.() ?? result, (error) => error === "accepted");
-const any: any = "1", body: any = { orders: [{ key: "k" }] };""")
+const any: any = "1", body: any = { orders: [{ key: "k" }], changes: [{}] };""")
 for path in json.load(sys.stdin)["paths"].values():
     for operation in path.values():
         method = RENAMED.get(operation["operationId"], operation["operationId"])

@@ -51,10 +51,11 @@ forms = ["KeyBasket", "KeyBasketReturn", "KeyRejection", "KeyStockChange"]
 of_keys = {name: schemas[f"{name}Response"]["properties"]["data"] for name in forms}
 define_union("KeyResult", {"Order": schemas["Order"], **of_keys})
 define_union("BatchResult", {"TradeReceipt": schemas["TradeReceipt"], "BatchError": schemas["ErrorResponse"]})
+define_union("StockBatchResult", {"StockChange": schemas["StockChange"], "BatchError": schemas["ErrorResponse"]})
 
 # The packages unwrap responses and pages.
 for name in list(schemas):
-    if name.endswith(("Response", "Page")) or name in ["BatchResultList", "Account", "EmptyBody", "Problem"]:
+    if name.endswith(("Response", "Page", "ResultList")) or name in ["Account", "EmptyBody", "Problem"]:
         del schemas[name]
 json.dump(
     {"openapi": description["openapi"], "info": description["info"], "components": {"schemas": schemas}}, sys.stdout

@@ -114,6 +114,27 @@ class Bazaar:
             key = cast(str, body["key"])
         return cast(types.StockChange, self._post("/admin/stocks", body, key, timeout, cluster_id))
 
+    def change_stocks(
+        self,
+        body: types.StockBatchBody,
+        *,
+        key: str = NEW_KEY,
+        cluster_id: str | None = None,
+        timeout: float | None = None,
+    ) -> list[types.StockBatchResult]:
+        """Up to 1,000 changes, each with its own result. A failed change's result has an `error` field.
+
+        A change without a key of its own gets "KEY/INDEX", so a retry needs the same changes in the same order.
+        """
+        key = new_key() if key is NEW_KEY else checked_key(key)
+        changes = [
+            {**change, "key": checked_key(change.get("key", f"{key}/{index}"))}
+            for index, change in enumerate(body["changes"])
+        ]
+        if not changes:
+            return []
+        return self._batch("/admin/stocks/batch", {**body, "changes": changes}, key, timeout, cluster_id)
+
     # Orders
 
     def create_order(
@@ -138,10 +159,7 @@ class Bazaar:
         keys = [checked_key(order.get("key")) for order in body["orders"]]
         if not keys:
             return []
-        headers = {"Content-Type": "application/json", "X-Cluster-Id": cluster_id}
-        request = Request("/orders/batch", {}, headers, timeout, keys[0], encode(body))
-        results, info = self._transport.send(request)
-        return list(each_with_info(results["data"], info))
+        return self._batch("/orders/batch", body, keys[0], timeout, cluster_id)
 
     def get_order(
         self, number: int, *, cluster_id: str | None = None, timeout: float | None = None
@@ -334,6 +352,14 @@ class Bazaar:
             "If-Match": if_match,
         }
         return self._data(Request(path, {}, headers, timeout, key, encode(body)))
+
+    def _batch(
+        self, path: str, body: object, key: str, timeout: float | None, cluster_id: str | None
+    ) -> list[Any]:
+        """The keys are in the body. `key` only goes into `UnknownOutcome`."""
+        headers = {"Content-Type": "application/json", "X-Cluster-Id": cluster_id}
+        results, info = self._transport.send(Request(path, {}, headers, timeout, key, encode(body)))
+        return list(each_with_info(results["data"], info))
 
     def _items(
         self, path: str, cluster_id: str | None, timeout: float | None, /, **query: object

@@ -593,6 +593,14 @@ class BasketChangeBody(TypedDict, closed=True):
 Event: TypeAlias = OrderEvent | HoldEvent | StockEvent | LaterEvent
 
 
+class StockBatchBody(TypedDict, closed=True):
+    """
+    A batch of stock changes.
+    """
+
+    changes: list[StockChangeBody]
+
+
 class KeyBasket(TypedDict):
     basket: Basket
     type: Literal["basket"]
@@ -612,3 +620,6 @@ class BatchError(TypedDict):
 
 
 BatchResult: TypeAlias = TradeReceipt | BatchError
+
+
+StockBatchResult: TypeAlias = StockChange | BatchError

@@ -291,6 +291,15 @@ def a_broken_response_is_retried_with_the_same_key(client):
     failure(UnknownOutcome, "revoked", buy, client(server.url))
 
 
+def a_batch_of_stock_changes_is_retried_with_the_same_keys(client):
+    server = Server(then_hang_up(b""), response(body=b'{"data":[{},{}]}'))
+    changes = [{"key": "own"}, {}]
+    assert client(server.url).change_stocks({"changes": changes}, key="k") == [{}, {}]
+    sent = [json.loads(request.body) for request in server.requests]
+    assert sent == [{"changes": [{"key": "own"}, {"key": "k/1"}]}] * 2
+    assert changes == [{"key": "own"}, {}]
+
+
 def a_stream_survives_any_cut(client):
     start = STREAM.replace(b"\r\n\r\n", b"\r\nTransfer-Encoding: chunked\r\n\r\n")
     data = event(1) + b": keep-alive\n\n" + event(2)[:-1]
@@ -516,6 +525,7 @@ for test in [
     the_timeout_covers_every_step,
     a_silent_frontend_is_left,
     a_broken_response_is_retried_with_the_same_key,
+    a_batch_of_stock_changes_is_retried_with_the_same_keys,
     a_stream_survives_any_cut,
     a_connection_is_kept_unless_the_frontend_is_unavailable,
     a_connection_that_the_server_has_closed_costs_no_attempt,

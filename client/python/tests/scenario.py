@@ -79,11 +79,31 @@ count = {
 }
 assert failure(Rejected, lambda: bazaar.change_stock(count, cluster_id="another")).kind == "stock_changed"
 bazaar.change_stock(count, cluster_id=response_info(stock).cluster_id)
+changes = [
+    {"action": "list", "name": "Batch", "price": Decimal("999999999.99"), "quantity": 1},
+    {"action": "restock", "name": "Batch", "quantity": 10, "key": "delivery"},
+    {"action": "restock", "name": "Nobody", "quantity": 1},
+    {"action": "restock", "name": "Batch", "quantity": 100},
+]
+key = failure(UnknownOutcome, lambda: unreachable.change_stocks({"changes": changes})).key
+results = bazaar.change_stocks({"changes": changes}, key=key)
+assert ["error" in result for result in results] == [False, False, True, False]
+assert results[2]["error"]["kind"] == "stock_not_found"
+assert bazaar.change_stocks({"changes": changes}, key=key) == results
+assert [bazaar.get_order_by_key(it)["type"] for it in ["delivery", f"{key}/3"]] == ["stock_change"] * 2
+# A new call repeats only the change that has no key.
+bazaar.change_stocks({"changes": changes[1:]})
+stock = bazaar.get_stock("Batch")
+assert (stock["price"], stock["quantity"]) == (Decimal("999999999.99"), 211)
+assert bazaar.change_stocks({"changes": []}) == []
 bazaar.get_readiness()
 bazaar.get_liveness()
 
 for mistake in [
     lambda: bazaar.create_order(buy("S1", 1), key=None),
+    lambda: bazaar.change_stocks({"changes": changes}, key=None),
+    lambda: bazaar.change_stocks({"changes": [{**changes[3], "key": None}]}),
+    lambda: bazaar.change_stocks({"changes": [{**changes[0], "price": Decimal("1.005")}]}),
     lambda: bazaar.stream_events(None),
     lambda: bazaar.list_orders(account=None),
     lambda: Bazaar(*URLS, token="secret\nword"),

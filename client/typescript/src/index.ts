@@ -127,6 +127,26 @@ export class Bazaar {
     );
   }
 
+  /**
+   * Up to 1,000 changes, each with its own result. A failed change's result has an `error` field.
+   *
+   * A change without a key of its own gets `KEY/INDEX`, so a retry needs the same changes in the same order.
+   */
+  async changeStocks(
+    body: types.StockBatchBody,
+    options?: Options<"key" | "clusterId">,
+    ...surplus: never[]
+  ): Promise<types.StockBatchResult[]> {
+    checkSurplus(surplus);
+    const wanted = request("/admin/stocks/batch", options, "key", "clusterId");
+    const key = checkedKey(options?.key ?? newKey());
+    const changes = body.changes.map((change, index) => ({
+      ...change,
+      key: checkedKey("key" in change ? change.key : `${key}/${index}`),
+    }));
+    return changes.length > 0 ? this.#data(withBody(wanted, key, { ...body, changes })) : [];
+  }
+
   // Orders
 
   async createOrder(
@@ -278,7 +298,7 @@ export class Bazaar {
   }
 
   #post(path: string, body: object, options: AnyOptions | undefined, surplus: unknown[], ...names: Name[]) {
-    if (surplus.length > 0) throw new TypeError("too many arguments; a key among them would be ignored");
+    checkSurplus(surplus);
     const wanted = request(path, options, "key", ...names);
     const key = checkedKey(options?.key ?? newKey());
     wanted.headers["Idempotency-Key"] = key;
@@ -337,6 +357,10 @@ function checkOptions(options: object, names: string[]) {
       throw new TypeError(`${name} is ${value}; pass a value or omit it`);
     }
   }
+}
+
+function checkSurplus(surplus: unknown[]) {
+  if (surplus.length > 0) throw new TypeError("too many arguments; a key among them would be ignored");
 }
 
 /** Generates a UUIDv7, because the service stores time-ordered keys faster. A UUIDv4 supplies the variant and the random bits. */

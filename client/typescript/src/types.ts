@@ -411,6 +411,12 @@ export interface components {
              */
             version: number;
         };
+        /** @description A batch of stock changes. */
+        StockBatchBody: {
+            /** @description Give each change its own `key`, or a retry applies it again. */
+            changes: components["schemas"]["StockChangeBody"][];
+        };
+        StockBatchResult: components["schemas"]["StockChange"] | components["schemas"]["BatchError"];
         /** @description An applied stock change. */
         StockChange: {
             name: components["schemas"]["StockName"];
@@ -734,6 +740,8 @@ export type Sellers = components['schemas']['Sellers'];
 export type Side = components['schemas']['Side'];
 export type Since = components['schemas']['Since'];
 export type Stock = components['schemas']['Stock'];
+export type StockBatchBody = components['schemas']['StockBatchBody'];
+export type StockBatchResult = components['schemas']['StockBatchResult'];
 export type StockChange = components['schemas']['StockChange'];
 export type StockChangeBody = components['schemas']['StockChangeBody'];
 export type StockName = components['schemas']['StockName'];

@@ -6,7 +6,8 @@ import { once } from "node:events";
 import { createServer as createHttpServer } from "node:http";
 import { createRequire } from "node:module";
 import { createServer, type AddressInfo } from "node:net";
-import { Bazaar, BazaarError, FeedReset, Rejected, UnknownOutcome, responseInfo, type Line } from "stock-bazaar";
+import { Bazaar, BazaarError, FeedReset, Rejected, UnknownOutcome, responseInfo } from "stock-bazaar";
+import type { Line, StockChangeBody } from "stock-bazaar";
 
 const urls = process.argv.slice(2);
 const ca = "certs/ca.pem";
@@ -71,6 +72,22 @@ assert.equal(await bazaar.getStock("S1", { ifNoneMatch: responseInfo(stock).etag
 const count = { action: "set", name: "S1", on_hand: 5000, since: { version: stock.version, on_hand: stock.on_hand } } as const;
 assert.equal((await failure(Rejected, bazaar.changeStock(count, { clusterId: "another" }))).kind, "stock_changed");
 await bazaar.changeStock(count, { clusterId: responseInfo(stock).clusterId });
+const changes: StockChangeBody[] = [
+  { action: "list", name: "Batch", price: "999999999.99", quantity: 1 },
+  { action: "restock", name: "Batch", quantity: 10, key: "delivery" },
+  { action: "restock", name: "Nobody", quantity: 1 },
+  { action: "restock", name: "Batch", quantity: 100 },
+];
+const { key: batchKey } = await failure(UnknownOutcome, unreachable.changeStocks({ changes }));
+const results = await bazaar.changeStocks({ changes }, { key: batchKey });
+assert.deepEqual(results.map((it) => "error" in it && it.error.kind), [false, false, "stock_not_found", false]);
+assert.deepEqual(await bazaar.changeStocks({ changes }, { key: batchKey }), results);
+for (const it of ["delivery", `${batchKey}/3`]) assert.equal((await bazaar.getOrderByKey(it)).type, "stock_change");
+// A new call repeats only the change that has no key.
+await bazaar.changeStocks({ changes: changes.slice(1) });
+const { price, quantity } = await bazaar.getStock("Batch");
+assert.deepEqual([price, quantity], ["999999999.99", 211]);
+assert.deepEqual(await bazaar.changeStocks({ changes: [] }), []);
 await Promise.all([bazaar.getReadiness(), bazaar.getLiveness()]);
 
 // A bundler duplicates the library and renames its classes.
@@ -98,6 +115,9 @@ for (const mistake of [
   () => untyped.returnBasket(hold.id, Promise.resolve({})),
   () => untyped.createBasket({ lines: [buy("S1", 1)], hold_seconds: undefined }),
   () => untyped.changeStock({ action: "set", name: "S1", max_per_account: NaN }),
+  () => untyped.changeStocks({ changes }, {}, { key: "k" }),
+  () => untyped.changeStocks({ changes: [{ ...changes[3], key: undefined }] }),
+  () => untyped.changeStocks({ changes: [{ ...changes[0], price: "1.005" }] }),
   () => untyped.streamEvents({ after: null }).next(),
   async () => new Bazaar({ urls, token: "secret\nword" }),
   async () => new Bazaar({ urls: ["https://user:secret@127.0.0.1"] }),
