@@ -92,14 +92,15 @@ class AsyncBazaar:
         self,
         *,
         prefix: str | None = None,
+        removed: bool = False,
         after: str | None = None,
         consistency: Literal["stale"] | None = None,
         page_size: int = 1000,
         timeout: float | None = None,
     ) -> AsyncIterator[types.Stock]:
-        return self._items(
-            "/stocks", None, timeout, prefix=prefix, after=after, consistency=consistency, limit=page_size
-        )
+        """With `removed`, lists the removed stocks instead."""
+        query = {"prefix": prefix, "removed": "true" if removed else None, "after": after, "consistency": consistency}
+        return self._items("/stocks", None, timeout, **query, limit=page_size)
 
     async def change_stock(
         self,

@@ -96,6 +96,8 @@ bazaar.change_stocks({"changes": changes[1:]})
 stock = bazaar.get_stock("Batch")
 assert (stock["price"], stock["quantity"]) == (Decimal("999999999.99"), 211)
 assert bazaar.change_stocks({"changes": []}) == []
+bazaar.change_stock({"action": "remove", "name": "Batch"})
+assert [stock["name"] for stock in bazaar.list_stocks(removed=True)] == ["Batch"]
 bazaar.get_readiness()
 bazaar.get_liveness()
 

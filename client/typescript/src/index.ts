@@ -56,6 +56,8 @@ export interface AllOptions<Cursor> {
   /** The name of a stock. */
   name?: string;
   prefix?: string;
+  /** List the removed stocks instead. */
+  removed?: boolean;
   account?: string;
   /** The name of a token. It needs the `admin` scope. */
   madeBy?: string;
@@ -108,8 +110,8 @@ export class Bazaar {
     return this.#data(request(`/stocks/${segment(name)}`, options, "consistency", "ifNoneMatch"));
   }
 
-  listStocks(options?: ListOptions<"prefix" | "consistency", string>): AsyncGenerator<types.Stock> {
-    return this.#items("/stocks", options, "prefix", "consistency");
+  listStocks(options?: ListOptions<"prefix" | "removed" | "consistency", string>): AsyncGenerator<types.Stock> {
+    return this.#items("/stocks", options, "prefix", "removed", "consistency");
   }
 
   /** Lists, counts, reprices or closes a stock. Needs a token with the `manage` scope. */

@@ -18,7 +18,7 @@ const TEMPORARY_STATUSES = [408, 429, 502, 503, 504];
 /** TLS handshake error codes. */
 const UNTRUSTED = /CERT|^UNABLE_TO_|^INVALID_(CA|PURPOSE)|^ERR_SSL_.*(VERSION|PACKET_LENGTH|HANDSHAKE)/;
 
-type Fields = Record<string, string | number | undefined>;
+type Fields = Record<string, string | number | boolean | undefined>;
 
 /** Values of `query` and `headers` that are undefined are left out. A request with a `key` is a change. */
 export interface Request {

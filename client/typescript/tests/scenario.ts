@@ -88,6 +88,8 @@ await bazaar.changeStocks({ changes: changes.slice(1) });
 const { price, quantity } = await bazaar.getStock("Batch");
 assert.deepEqual([price, quantity], ["999999999.99", 211]);
 assert.deepEqual(await bazaar.changeStocks({ changes: [] }), []);
+await bazaar.changeStock({ action: "remove", name: "Batch" });
+assert.deepEqual((await all(bazaar.listStocks({ removed: true }))).map((it) => it.name), ["Batch"]);
 await Promise.all([bazaar.getReadiness(), bazaar.getLiveness()]);
 
 // A bundler duplicates the library and renames its classes.
