@@ -259,6 +259,8 @@ static long futex(uint32_t *address, int operation, uint32_t value, const struct
     clockid_t clock = operation & FUTEX_CLOCK_REALTIME ? CLOCK_REALTIME : CLOCK_MONOTONIC;
     int64_t deadline = NEVER;
     if (time) deadline = command == FUTEX_WAIT ? machine.now + nanoseconds(time) : deadline_at(clock, time);
+    /* Condvar::wait_timeout_while waits again until its deadline is in the past, so every wait must take some time. */
+    if (deadline <= machine.now) deadline = machine.now + 1;
     return wait_for(address, deadline) ? 0 : fail(ETIMEDOUT);
 }
 
