@@ -98,7 +98,8 @@ impl Generations {
                 current.shown()
             )));
         }
-        if found.len() > 1 {
+        if found.iter().filter_map(|it| generation_number(it)).any(|number| Some(number) < generation_number(&current))
+        {
             // The switch may be only in the page cache, because its fsync has failed.
             this.switch_to(&current)?;
         }
