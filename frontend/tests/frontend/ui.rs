@@ -72,7 +72,7 @@ async fn the_dashboard_works_without_scripts_and_allows_no_external_content() {
         assert!(policy.contains(rule), "{policy}");
     }
     assert!(!policy.contains("unsafe"), "{policy}");
-    for text in ["replica 2 leads term 5", "newest entries", "some may be missing"] {
+    for text in ["replica 2 leads term 5", "newest entries", "cannot read the records of replicas 1, 2 and 3"] {
         assert!(page.text.contains(text), "{text}: {}", page.text);
     }
     for section in ["log", "cluster", "failovers", "traffic"] {

@@ -17,8 +17,8 @@ use bazaar_shop::{
     operation::Line,
 };
 
-/// The maximum number of entries that are announced but not exposed. Further entries wait for their publication, so
-/// trades cannot outrun a catalog that is slow to store them.
+/// The maximum number of entries that are announced but not exposed. Later entries are not announced, and their
+/// responses wait until the catalog has stored them. So a slow catalog slows the trades down, instead of falling behind.
 pub const ANNOUNCEMENTS_MAX: usize = 32;
 /// Entries are announced only while a commit takes at most this many round trips to the catalog.
 const COMMIT_ROUND_TRIPS_MAX: u32 = 4;

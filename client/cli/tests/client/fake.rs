@@ -499,9 +499,10 @@ async fn events(State(state): Shared, query: Parameters) -> Json<Value> {
     for order in &state.orders {
         let on_hand = order.quantity.get().cast_signed() * if order.side == Side::Buy { -1 } else { 1 };
         let changes = [json!({"name": order.name, "on_hand": on_hand, "held": 0})];
-        events.push(
-            json!({"number": order.number + 1, "time": time, "type": "order", "changes": changes, "order": order}),
-        );
+        events.push(json!({
+            "number": order.number + 1, "time": time, "type": "order", "changes": changes, "order": order,
+            "account": order.account, "reference": order.reference,
+        }));
     }
     for _ in 0..state.late_events {
         events.push(json!({"number": events.len() + 1, "time": time, "type": "stock_changed", "changes": []}));

@@ -188,7 +188,7 @@ fn errors_in_the_configuration_name_the_line_the_setting_and_the_value() {
     }
     let wrong_file = config_error(STOCKS);
     assert!(wrong_file.starts_with("line 4: unknown setting `stock`, expected one of `frontend`"), "{wrong_file}");
-    assert!(config_error("[frontend").starts_with("line 1: "));
+    assert!(config_error("[frontend").starts_with("line 1, column 10: "));
     assert!(ClusterConfig::parse("").unwrap_err().to_string().starts_with("no replicas"));
 }
 
