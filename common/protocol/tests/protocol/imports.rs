@@ -42,7 +42,8 @@ fn line_ends_and_delimiters_do_not_change_a_stock() {
 #[test]
 fn a_column_on_hand_is_the_quantity() {
     assert_eq!(notes("name;price;On hand\n007;1234.5;2000"), "");
-    assert_eq!(notes("name,price,quantity,on_hand\n007,1234.5,1990,2000"), r#"ignored columns: "quantity""#);
+    let both = notes("name,price,quantity,on_hand\n007,1234.5,1990,2000");
+    assert_eq!(both, r#"ignored columns: "quantity"; the units come from "on_hand", not from quantity"#);
 }
 
 #[test]
@@ -216,6 +217,24 @@ fn a_row_that_adds_up_the_others_is_never_a_new_stock() {
     let prices = stocks_file::import_stocks("name,price\nA,1\nB,2.5\nTotal,3.5", &[], Purpose::Update).unwrap();
     assert_eq!(names(&prices), "A B");
     assert_fails(parse_stocks("name,price,quantity\nA,1,2\nB,3,4\nTotal,4,6"), "add up other lines: 4");
+}
+
+#[test]
+fn a_subtotal_of_one_row_and_a_last_sum_without_a_price_are_doubtful() {
+    let doubtful = |rows: &str| {
+        let import = import_stocks(&format!("name,price,quantity\n{rows}"), &[]).expect(rows);
+        import.doubts(&[]).keys().map(ToString::to_string).collect::<Vec<_>>()
+    };
+    assert_eq!(doubtful("Lamp,5,1\nLight Total,5,1\nMug,1,3\nSofa,2,4\nKitchen Total,3,7"), ["Light Total"]);
+    assert_eq!(doubtful("Lamp,5,4\nMug,1,3\nSofa,2,4\nGesamtbestand,0,11"), ["Gesamtbestand"]);
+    assert!(doubtful("Alien,5,1\nTotal Recall,6,1\nGrand Total,11,2").is_empty());
+}
+
+#[test]
+fn a_title_may_have_brackets_and_a_name_in_toml_never_loses_an_underscore() {
+    let import = import_stocks("[Shop] Stock list\nname,price,quantity\nLamp,5,1", &[]).unwrap();
+    assert_eq!((import.stocks.len(), &*import.notes[0]), (1, "skipped lines above the header: 1"));
+    assert_fails(parse_stocks("[[stock]]\nname = 10_200\nprice = 1\nquantity = 1"), "put this name in quotes");
 }
 
 /// Why a file with the names `in_file` cannot be imported into a cluster with the `existing` ones.

@@ -48,6 +48,8 @@ pub(super) struct Truth {
     leaders: BTreeMap<u64, u64>,
     /// When a replica was seen to follow a leader.
     following: Vec<(u64, Duration)>,
+    /// When a link was cut in a scenario that has no period of faults, because no request may fail in it.
+    pub(super) harmless_cut: Option<Duration>,
 }
 
 impl Truth {
@@ -163,7 +165,8 @@ fn check_entry(faults: &Faults<'_>, entry: &Entry) -> Result<()> {
         others.all(|period| period.began > to || period.ended < from.saturating_sub(2 * REACTION))
     };
     let exits = |replica| truth.exits.iter().filter(move |(id, ..)| *id == replica).map(|it| (it.1, it.2));
-    let first_fault = periods.iter().map(|it| it.began).chain(truth.exits.iter().map(|it| it.1)).min().unwrap_or(now);
+    let beginnings = periods.iter().map(|it| it.began).chain(truth.harmless_cut);
+    let first_fault = beginnings.chain(truth.exits.iter().map(|it| it.1)).min().unwrap_or(now);
     let lasted = Duration::from_millis(entry.duration_ms.unwrap_or(0));
     ensure!(lasted.mul_f64(1.0 - DRIFT_MAX) <= now.saturating_sub(from), "it lasts beyond the end of the run");
 

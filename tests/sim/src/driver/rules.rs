@@ -214,6 +214,7 @@ pub(super) async fn fails_over(cluster: &Cluster<'_>) -> Result<()> {
     let followers: Vec<Node> = cluster.replicas.iter().copied().filter(|replica| *replica != leader).collect();
     let follower = context.dice("failover").pick(&followers);
     context.tell(format_args!("{follower} receives nothing from {leader}"));
+    cluster.truth.borrow_mut().harmless_cut = Some(context.now());
     Call::Impair(0, vec![(leader.host(), follower.host())], Impairment::Cut).send().await?;
     sleep(POLL_PAUSE).await;
     Call::Mend(0).send().await?;

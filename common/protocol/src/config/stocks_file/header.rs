@@ -202,7 +202,13 @@ impl Header {
     pub(super) fn notes(&self) -> Vec<String> {
         let columns =
             (!self.ignored.is_empty()).then(|| format!("ignored columns: {}", self.ignored_names(COLUMNS_NOTED_MAX)));
-        skipped_note("above the header", &self.titles, self.titles.len()).into_iter().chain(columns).collect()
+        // Whoever edits an export would expect the column `quantity` to count.
+        let ignores_quantity = self.ignored.iter().any(|column| simplified(&self.cells[*column]) == "quantity");
+        let units = self.fields.iter().find(|(field, _)| ignores_quantity && *field == "quantity");
+        let units =
+            units.map(|(_, column)| format!("the units come from {}, not from quantity", self.name_of(*column)));
+        let titles = skipped_note("above the header", &self.titles, self.titles.len());
+        titles.into_iter().chain(columns).chain(units).collect()
     }
 
     fn ignored_names(&self, shown_max: usize) -> String {

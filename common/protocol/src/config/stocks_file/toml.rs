@@ -15,12 +15,14 @@ use crate::{
     input::{self, quoted, toml_syntax_error},
 };
 
-/// Whether the file has a `[[stock]]` table, or its first line after the comments is a table header or assigns a known
+/// Whether the file has a `[[stock]]` table, or its first line after the comments starts like one or assigns a known
 /// key.
 pub(super) fn is_toml(text: &str) -> bool {
     let first = input::lines(text).find(|line| !is_comment(line)).unwrap_or_default().trim();
     let has_key = first.split_once('=').is_some_and(|(key, _)| key.trim() == "stock" || FIELDS.contains(&key.trim()));
-    first.starts_with('[') || has_key || head(text).lines().any(|line| line.trim() == "[[stock]]")
+    // The title of a report can have brackets too, as in "[Shop] Stock list".
+    let is_table = first.starts_with("[[") || first.starts_with("[stock");
+    is_table || has_key || head(text).lines().any(|line| line.trim() == "[[stock]]")
 }
 
 /// Returns one entry per `[[stock]]` table, without the fields that `renamed` maps to no column.
@@ -91,6 +93,10 @@ fn add_document(
                 };
                 let value = match value.get_ref() {
                     DeValue::String(value) => value.to_string(),
+                    DeValue::Integer(_) | DeValue::Float(_) if name == "name" && text[value.span()].contains('_') => {
+                        faults.add(line, "TOML drops the underscores of a number, so put this name in quotes".into());
+                        text[value.span()].to_owned()
+                    }
                     DeValue::Integer(value) => value.to_string(),
                     DeValue::Float(value) => value.to_string(),
                     _ => text[value.span()].to_owned(),

@@ -104,11 +104,12 @@ pub(super) fn verdicts(entries: &[Entry]) -> Vec<Verdict> {
         }
         let rows = above.rows_in(row);
         let is_last = index + 1 == entries.len();
+        let has_price_of_total = row.price == 0 || above.has_price_of(row);
         let verdict = match label {
             Label::Exact if rows > 1 || (rows == 1 && (index >= footer || has_totals)) => Verdict::Total,
             Label::Exact if rows == 1 || index >= footer || has_totals => Verdict::Doubtful,
-            Label::Partial if rows > 1 && (row.price == 0 || above.has_price_of(row)) => Verdict::Total,
-            Label::Partial if rows > 1 || (rows == 1 && has_totals) => Verdict::Doubtful,
+            Label::Partial if rows > 1 && has_price_of_total => Verdict::Total,
+            Label::Partial if rows > 1 || (rows == 1 && (has_totals || has_price_of_total)) => Verdict::Doubtful,
             Label::None if is_unlabelled_total(entries, above, row, is_last) => Verdict::Doubtful,
             _ => Verdict::Goods,
         };
@@ -128,6 +129,7 @@ fn is_unlabelled_total(entries: &[Entry], above: Sums, row: Sums, is_last: bool)
         0 | 1 => false,
         // Two rows add up to the third in series such as 1, 1, 2 and 10, 20, 30.
         2 if [2, 3].map(|factor| factor * Sums::of(&entries[0]).quantity).contains(&row.quantity) => false,
+        _ if is_last && row.price == 0 && above.price > 0 => true,
         rows => (is_last && rows >= UNLABELLED_ROWS_MIN) || (row.quantity > 0 && above.has_price_of(row)),
     }
 }
