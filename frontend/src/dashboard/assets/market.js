@@ -322,8 +322,12 @@ function askForHoldChange({ id, lines }) {
   byId("change-lines").replaceChildren();
   show(byId("change-lines"), html`${lines.map(field)}`);
   const minutes = Object.assign(byId("change-minutes"), { value: "" });
+  const inputs = [...byId("change-lines").querySelectorAll("input")];
+  byId("change-lines").oninput = () => {
+    const isEmpty = inputs.every((input) => input.valueAsNumber === 0);
+    inputs[0].setCustomValidity(isEmpty ? "Keep at least one unit, or close this and cancel the hold." : "");
+  };
   ask("change", `Change basket ${id}`, () => {
-    const inputs = byId("change-lines").querySelectorAll("input");
     // Added units cost at most what the line does.
     const wanted = lines.map((line, index) => requestLine({ ...line, quantity: inputs[index].valueAsNumber }));
     const seconds = minutes.value ? minutes.valueAsNumber * 60 : undefined;
