@@ -95,7 +95,8 @@ pub(super) fn next_step(view: &View, verbs: Verbs<'_>) -> Markup {
         p #next-step role="status" {
             strong { "Next step: " } (step.sentence(|it| Audience::Public.name(it))) ". "
             @if let Some((verb, key, name)) = &button {
-                span.local data-process=(key) { button.primary type="button" data-verb=(verb) { (verb) " " (name) } }
+                @let object = if *verb == "heal" { "all replicas" } else { name.as_str() };
+                span.local data-process=(key) { button.primary type="button" data-verb=(verb) { (verb) " " (object) } }
             }
             @if let Some(words) = &words { span.command { "Run " code { "bazaar " (words) } } }
         }
@@ -235,7 +236,7 @@ mod tests {
         };
         let start = || NextStep::Start(vec![Process::Replica(2)]);
         assert!(shown(start(), &[Verb::Restart]).contains("data-verb=\"restart\">restart replica 2<"));
-        assert!(shown(NextStep::Heal(1), &[Verb::Pause]).contains("data-verb=\"heal\""));
+        assert!(shown(NextStep::Heal(1), &[Verb::Pause]).contains("data-verb=\"heal\">heal all replicas<"));
         assert!(shown(start(), &[Verb::Restart]).contains("<code>bazaar cluster restart 2</code>"));
         assert!(shown(start(), &[]).ends_with("start replica 2. </p>"));
         assert!(shown(NextStep::Replace(2), &[Verb::Restart]).contains("<code>bazaar members replace 2</code>"));
