@@ -11,7 +11,7 @@
 //! 2027-01-02 02:34:01 UTC  ! replica 2 lost quorum as the leader
 //!   without a majority for 12 min 0 s
 //! 2027-01-02 02:46:01 UTC  replica 3 started after a crash
-//!   the last record before that is from 2027-01-02 01:04:00 UTC
+//!   its last record before that is from 2027-01-02 01:04:00 UTC
 //! ```
 
 use std::{
@@ -338,7 +338,8 @@ fn merge(sorted: Vec<Incident>) -> Vec<Incident> {
     for entry in &mut all {
         if let Some(time) = entry.last_record {
             let separator = if entry.detail.is_empty() { "" } else { "; " };
-            entry.detail += &format!("{separator}the last record before that is from {}", utc(time));
+            let whose = if entry.replicas.len() == 1 { "its" } else { "their" };
+            entry.detail += &format!("{separator}{whose} last record before that is from {}", utc(time));
         }
     }
     all
