@@ -23,7 +23,7 @@
 //!    4 ms  replica 2 began term 8 as a candidate, and asked for votes
 //!    4 ms  replica 1 voted for replica 2
 //!    5 ms  replica 2 was elected, and leads term 8
-//!    8 ms  replica 2 committed its first entry, and accepts trades
+//!    8 ms  replica 2 committed its first entry
 //!    9 ms  frontend: 3 is down, 2 confirms that it leads term 8, 1 follows
 //! ```
 
@@ -215,7 +215,7 @@ impl fmt::Display for Step {
                 write!(f, "{replica} refused to vote for replica {candidate}: {refusal}")
             }
             Action::Elected { term } => write!(f, "{replica} was elected, and leads term {term}"),
-            Action::Ready => write!(f, "{replica} committed its first entry, and accepts trades"),
+            Action::Ready => write!(f, "{replica} committed its first entry"),
             Action::QuorumLost => write!(f, "{replica} could not reach a majority: the quorum was lost"),
             Action::QuorumBack => write!(f, "{replica} reached a majority again: the quorum was restored"),
             Action::Resumed => write!(f, "{replica} was resumed"),

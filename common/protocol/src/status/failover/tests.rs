@@ -41,7 +41,7 @@ fn the_survivors_tell_the_whole_election_with_each_cause_before_its_effect() {
         "9004 replica 2 began term 8 as a candidate, and asked for votes",
         "9004 replica 1 voted for replica 2",
         "9006 replica 2 was elected, and leads term 8",
-        "9009 replica 2 committed its first entry, and accepts trades",
+        "9009 replica 2 committed its first entry",
     ];
     assert_eq!(story(vec![]), expected);
     let [found] = &failovers(crash())[..] else { panic!("not one failover") };
