@@ -91,7 +91,7 @@ fn the_lab_shows_hits_misses_and_both_ways_to_catch_up() -> Result<()> {
     let output = Checkout::new()?.run(&format!("{bounded}\n{trade_more}\n{commands}"))?;
     let mut printed = output.lines();
     let cache = ["x-cache: miss", "x-cache: hit", "x-cache: miss"];
-    for shown in cache.into_iter().chain(["mismatches: 0", "replica 3 crashed; replica", "installed a snapshot"]) {
+    for shown in cache.into_iter().chain(["mismatches: 0", "took over from replica 3", "installed a snapshot"]) {
         ensure!(printed.any(|line| line.contains(shown)), "{shown} is missing in:\n{output}");
     }
     Ok(())

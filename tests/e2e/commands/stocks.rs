@@ -45,7 +45,7 @@ fn fails(cluster: &Local, line: &str, code: i32, reason: &str) -> Result<()> {
 async fn a_removed_stock_stays_removed_after_a_restart_and_continues_when_it_is_added_again() -> Result<()> {
     let cluster = Local::start()?;
     let file = |name: &str| cluster.prepared.directory().join(name);
-    fs::write(file("stocks.csv"), "name,price,quantity,max_quantity\nNewCo,9.99,500,1000\nS1,20,5,\n")?;
+    fs::write(file("stocks.csv"), "name,price,quantity,max_quantity,sellers\nNewCo,9.99,500,1000,anyone\nS1,20,5,,\n")?;
     let imported = succeeds(&cluster, "stocks import stocks.csv")?;
     ensure!(
         imported.starts_with("added 1 stock (NewCo)\nalready listed and not changed: 1 stock (S1)\n"),

@@ -417,7 +417,12 @@ impl Table {
     /// Each caller claims to be replica 2. A peer listener reads no call before it has accepted the hello.
     async fn try_peer_listener(&mut self, cluster: &Cluster, id: u64) -> Result<()> {
         let address = cluster.reached_at(Name::Replica(id), true)?.to_string();
-        let hello = PeerHello { from: RaftId::initial(2), to: RaftId::initial(id), kind: LinkKind::Bulk };
+        let raft_id = |replica| {
+            let identity = fs::read(cluster.data(Name::Replica(replica)).join("identity.json"))?;
+            let identity: serde_json::Value = serde_json::from_slice(&identity)?;
+            anyhow::Ok(RaftId { replica, incarnation: identity["incarnation"].as_u64().context("no incarnation")? })
+        };
+        let hello = PeerHello { from: raft_id(2)?, to: raft_id(id)?, kind: LinkKind::Bulk };
         self.routes += 1;
         for (certificate, connector) in self.connectors.clone() {
             let mut dialer = Dialer::new(connector, Identity::Replica(2), Identity::Replica(id), address.clone());

@@ -180,7 +180,7 @@ pub fn shown(all: &[Incident]) -> BTreeSet<usize> {
     let mut counts = BTreeMap::new();
     let mut ranked = BTreeSet::new();
     for (place, it) in entries {
-        let repeats = *counts.entry((it.kind, it.intent, &it.replicas)).and_modify(|count| *count += 1).or_insert(0);
+        let repeats = *counts.entry((&it.predicate, &it.replicas)).and_modify(|count| *count += 1).or_insert(0);
         let is_old = place + NEWEST_SHOWN < all.len() && Some(place) != latest;
         let rank = (is_old, repeats / REPEATS_SHOWN, !it.stands_out(), it.intent == Intent::Planned, repeats);
         ranked.insert((rank, Reverse(place)));

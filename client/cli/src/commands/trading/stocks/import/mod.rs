@@ -25,10 +25,7 @@ use bazaar_protocol::{
 use bazaar_runtime::text_file;
 use bazaar_shop::{Listing, Reference, StockName, Timestamp, limits::STOCKS_MAX};
 use clap::Args;
-use futures::{
-    future::try_join,
-    stream::{self, StreamExt},
-};
+use futures::stream::{self, StreamExt};
 use stock_bazaar::retry::retrying;
 
 use self::{
@@ -121,11 +118,18 @@ pub(super) async fn run(context: &Context, args: &ImportArgs) -> Result<()> {
 
     let caller = context.frontend.caller();
     let target = ChangeTarget::find(context).await?;
-    let stocks =
-        try_join(stocks_at(caller, &target.url, ReadConsistency::Strong), removed_stocks_at(caller, &target.url));
-    let ((listed, cluster), removed) = (context.printer.wait_for("the stocks", stocks).await)
-        .map_err(|failure| CliError::caused_by(&failure, (target.explain)(&target.url, &failure)))?;
-    let doubts = import.doubts(&listed.iter().map(|stock| stock.name).collect::<Vec<_>>());
+    let explained = |failure| CliError::caused_by(&failure, (target.explain)(&target.url, &failure));
+    let listing = stocks_at(caller, &target.url, ReadConsistency::Strong);
+    let (listed, cluster) = context.printer.wait_for("the stocks", listing).await.map_err(explained)?;
+    let mut names: Vec<StockName> = listed.iter().map(|stock| stock.name).collect();
+    names.sort_unstable();
+    let doubts = import.doubts(&names);
+    // Only the catalog lists the removed stocks, and an import that adds none should also work while it is down.
+    let mut removed = Vec::new();
+    if import.stocks.iter().any(|row| names.binary_search(&row.name).is_err()) {
+        let listing = removed_stocks_at(caller, &target.url);
+        removed = context.printer.wait_for("the removed stocks", listing).await.map_err(explained)?;
+    }
     let mut existing = Existing {
         removed: removed.iter().map(|stock| stock.name).collect(),
         stocks: listed.into_iter().chain(removed).map(|stock| (stock.name, stock)).collect::<HashMap<_, _>>(),
