@@ -92,7 +92,7 @@ struct EmptyBody {}
 /// units, the hold stays open, and the error is `basket_rejected`.
 #[utoipa::path(
     post, path = "/baskets/{id}/confirm", operation_id = "confirm_basket", tag = "baskets",
-    params(ClusterHeader, KeyHeader, ("id" = u64, Path, minimum = 1, description = "The id of the basket.")),
+    params(ClusterHeader, KeyHeader, ("id" = u64, Path, minimum = 1, example = 1, description = "The id of the basket.")),
     request_body(content = Option<ConfirmBody>, example = json!({"version": 1})),
     responses((
         status = 200, description = "The basket is confirmed.", body = Data<BasketView>,
@@ -116,7 +116,7 @@ pub(super) async fn confirm(State(app): State<Arc<App>>, path: IdPath, request: 
 /// Makes the reserved quantities available again. Cancelling again, with any key, succeeds.
 #[utoipa::path(
     post, path = "/baskets/{id}/cancel", operation_id = "cancel_basket", tag = "baskets",
-    params(KeyHeader, ("id" = u64, Path, minimum = 1, description = "The id of the basket.")),
+    params(KeyHeader, ("id" = u64, Path, minimum = 1, example = 1, description = "The id of the basket.")),
     request_body = Option<EmptyBody>,
     responses((
         status = 200, description = "The basket is cancelled.", body = Data<BasketView>,
@@ -138,7 +138,7 @@ pub(super) async fn cancel(State(app): State<Arc<App>>, path: IdPath, request: R
 /// line is rejected, or the result could not be confirmed, the hold stays as it was.
 #[utoipa::path(
     post, path = "/baskets/{id}/change", operation_id = "change_basket", tag = "baskets",
-    params(KeyHeader, ("id" = u64, Path, minimum = 1, description = "The id of the basket.")),
+    params(KeyHeader, ("id" = u64, Path, minimum = 1, example = 1, description = "The id of the basket.")),
     request_body(content = BasketChangeBody, example = json!({"hold_seconds": 600})),
     responses((
         status = 200, description = "The basket.", body = Data<BasketView>,
@@ -160,7 +160,7 @@ pub(super) async fn change(State(app): State<Arc<App>>, path: IdPath, request: R
 /// Sells units of its buys back at their prices, all lines or none. An error names lines by their index in the basket.
 #[utoipa::path(
     post, path = "/baskets/{id}/returns", operation_id = "return_basket", tag = "baskets",
-    params(ClusterHeader, KeyHeader, ("id" = u64, Path, minimum = 1, description = "The id of the basket.")),
+    params(ClusterHeader, KeyHeader, ("id" = u64, Path, minimum = 1, example = 1, description = "The id of the basket.")),
     request_body(content = Option<BasketReturnBody>, example = json!({"lines": [{"index": 0, "quantity": 1}]})),
     responses((
         status = 200, description = "The new orders.", body = Data<BasketReturn>,
@@ -275,7 +275,7 @@ async fn respond(app: &App, head: &WriteHead, decision: Decision, mut memory: Sh
 /// Read a basket
 #[utoipa::path(
     get, path = "/baskets/{id}", operation_id = "get_basket", tag = "baskets",
-    params(("id" = u64, Path, minimum = 1, description = "The id of the basket.")),
+    params(("id" = u64, Path, minimum = 1, example = 1, description = "The id of the basket.")),
     responses((status = 200, description = "The basket.", body = Data<BasketView>, headers(("X-Cluster-Id")))),
     extensions(("x-errors" = json!([LEADER_ERRORS, ErrorKind::BasketNotFound]))),
 )]

@@ -42,7 +42,7 @@ use super::{App, LEADER_ERRORS, Timer, json, large_json, path_text};
 /// Read an order
 #[utoipa::path(
     get, path = "/orders/{number}", operation_id = "get_order", tag = "orders",
-    params(ClusterHeader, ("number" = u64, Path, minimum = 1, description = "The order number.")),
+    params(ClusterHeader, ("number" = u64, Path, minimum = 1, example = 1, description = "The order number.")),
     responses((
         status = 200, description = "The order.", body = Data<OrderView>, headers(("X-Cluster-Id")),
         example = json!({"data": order_example()}),

@@ -155,7 +155,7 @@ async fn trade_batch(app: &App, request: Request) -> Result<Response, ApiFailure
 /// if the stock is closed or removed. A restored cluster requires `X-Cluster-Id`.
 #[utoipa::path(
     post, path = "/orders/{number}/returns", operation_id = "return_order", tag = "orders",
-    params(ClusterHeader, KeyHeader, ("number" = u64, Path, minimum = 1, description = "The number of the buy.")),
+    params(ClusterHeader, KeyHeader, ("number" = u64, Path, minimum = 1, example = 1, description = "The number of the buy.")),
     request_body(content = Option<ReturnBody>, example = json!({"quantity": 1})),
     responses((
         status = 200, description = "The new order, a sell.", body = Data<OrderView>,

@@ -370,28 +370,18 @@ async fn the_prefilled_examples_of_the_api_reference_work() -> Result<()> {
     let fixture = Fixture::open(cluster).await?;
     let page = &fixture.browser;
     page.go(&format!("{}/docs", fixture.cluster.url())).await?;
-    // Each with whether its path has a number, which is then 1, and a part of its response.
-    for (operation, has_number, response) in [
-        ("create_basket", false, "held"),
-        ("change_basket", true, "held"),
-        ("confirm_basket", true, "confirmed"),
-        ("return_basket", true, "returns"),
-        ("stream_orders", false, "event: start"),
-        ("stream_events", false, "event: start"),
+    // Each with a part of its response.
+    for (operation, response) in [
+        ("create_basket", "held"),
+        ("change_basket", "held"),
+        ("confirm_basket", "confirmed"),
+        ("return_basket", "total"),
+        ("stream_orders", "event: start"),
+        ("stream_events", "event: start"),
     ] {
         let block = format!(".opblock[id$='-{operation}']");
         page.click(&format!("{block} .opblock-summary-control")).await?;
         page.click(&format!("{block} .try-out__btn")).await?;
-        if has_number {
-            page.send_keys(&format!("{block} [data-param-in=path] input"), "1").await?;
-            // Swagger UI takes over the input after a pause.
-            let path = format!("document.querySelector({:?}).dataset.path", format!("{block} [data-path]"));
-            page.wait_for(
-                "the number is set",
-                &format!("ui.specSelectors.parameterValues([{path}, 'post']).includes('1')"),
-            )
-            .await?;
-        }
         page.click(&format!("{block} .execute")).await?;
         page.wait_for_text(&format!("{block} .live-responses-table .response .response-col_status"), "200").await?;
         page.wait_for_text(&format!("{block} .live-responses-table .response"), response).await?;

@@ -373,7 +373,7 @@ async fn the_page_tells_a_silent_leader_and_isolated_followers_as_they_are() -> 
     let Playground { page, local, .. } = &playground;
     let paused = local.leader().await?;
     local.succeeds(&["pause", &paused.to_string()])?;
-    playground.replay("frontend:", &format!("{paused} is silent")).await?;
+    playground.replay("confirms that it leads", &format!("{paused} is silent")).await?;
     page.click("#replay-end").await?;
     local.succeeds(&["resume", &paused.to_string()])?;
     page.wait_for_text("#banner", "Healthy").await?;

@@ -90,6 +90,7 @@ pub(super) fn verdicts(entries: &[Entry]) -> Vec<Verdict> {
     let labels: Vec<Label> = entries.iter().map(label).collect();
     // A report can end with several such rows, such as "Total" and "Average".
     let footer = labels.iter().rposition(|label| *label != Label::Exact).map_or(entries.len(), |last| last + 1);
+    let labelled = labels.iter().filter(|label| **label != Label::None).count();
     // The sums of the goods above the current row: all of them, and those since the last total.
     let (mut all, mut group) = (Sums::default(), Sums::default());
     let mut has_totals = false;
@@ -109,7 +110,9 @@ pub(super) fn verdicts(entries: &[Entry]) -> Vec<Verdict> {
             Label::Exact if rows > 1 || (rows == 1 && (index >= footer || has_totals)) => Verdict::Total,
             Label::Exact if rows == 1 || index >= footer || has_totals => Verdict::Doubtful,
             Label::Partial if rows > 1 && has_price_of_total => Verdict::Total,
-            Label::Partial if rows > 1 || (rows == 1 && (has_totals || has_price_of_total)) => Verdict::Doubtful,
+            Label::Partial if rows > 1 || (rows == 1 && has_totals) => Verdict::Doubtful,
+            // The subtotal of one row repeats its numbers, but so may the next film of a list. A subtotal is never alone.
+            Label::Partial if rows == 1 && has_price_of_total && (labelled > 1 || row.price == 0) => Verdict::Doubtful,
             Label::None if is_unlabelled_total(entries, above, row, is_last) => Verdict::Doubtful,
             _ => Verdict::Goods,
         };
