@@ -87,7 +87,7 @@ struct Entry {
 impl Entry {
     /// The last replica that its sentence names.
     fn last_named(&self) -> Option<u64> {
-        self.what.rsplit("replica ").next()?.split(|it: char| !it.is_ascii_digit()).next()?.parse().ok()
+        self.what.rsplit("replica ").find_map(|rest| rest.split(|it: char| !it.is_ascii_digit()).next()?.parse().ok())
     }
 }
 
@@ -168,7 +168,9 @@ fn check_entry(faults: &Faults<'_>, entry: &Entry) -> Result<()> {
     let beginnings = periods.iter().map(|it| it.began).chain(truth.harmless_cut);
     let first_fault = beginnings.chain(truth.exits.iter().map(|it| it.1)).min().unwrap_or(now);
     let lasted = Duration::from_millis(entry.duration_ms.unwrap_or(0));
-    ensure!(lasted.mul_f64(1.0 - DRIFT_MAX) <= now.saturating_sub(from), "it lasts beyond the end of the run");
+    // The duration of an election ends with its record, and the others begin with theirs.
+    let room = if entry.kind == Kind::Election { to.saturating_sub(first_fault) } else { now.saturating_sub(from) };
+    ensure!(lasted.mul_f64(1.0 - DRIFT_MAX) <= room, "it lasts for longer than is possible");
 
     match entry.kind {
         Kind::Crash | Kind::Restart => {
