@@ -7,7 +7,7 @@ pub mod numbers;
 /// The maximum number of characters of a value that a message quotes.
 const QUOTED_CHARS_MAX: usize = 60;
 
-/// Quotes and escapes a value for a message, truncated to [`QUOTED_CHARS_MAX`] characters.
+/// Quotes and escapes a value for a message, truncated to `QUOTED_CHARS_MAX` characters.
 pub fn quoted(value: &str) -> String {
     match value.char_indices().nth(QUOTED_CHARS_MAX) {
         Some((end, _)) => format!("{:?}...", &value[..end]),
