@@ -88,6 +88,14 @@ async fn no_count_puts_a_sold_unit_on_sale_again() -> Result<()> {
     assert_eq!(shown(cluster, "Gala", &["on_hand"]).await?, json!([28]));
     succeeds(cluster, &format!("{set} --if-version {version}@{}", cluster.created_id())).await?;
     assert_eq!(shown(cluster, "Gala", &["on_hand"]).await?, json!([30]));
+
+    // A count may already exclude the units that were written off later.
+    let counted_at = moment().await?;
+    succeeds(cluster, "stocks lower Gala 5").await?;
+    fs::write(&path, "name,quantity\nGala,28\nUnsold,9\n")?;
+    let count = format!("{update} --counted-at {counted_at}");
+    is_refused(cluster, &count, 2, "Gala: it was added, counted, restocked or lowered after").await?;
+    assert_eq!(shown(cluster, "Unsold", &["on_hand"]).await?, json!([5]));
     succeeds(cluster, "check").await.map(drop)
 }
 

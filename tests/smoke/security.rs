@@ -1,5 +1,7 @@
 //! A cluster with TLS and tokens.
 
+use std::fs;
+
 use anyhow::{Context, Result, ensure};
 use bazaar_harness::{Cluster, refusal::check_error, tokens::tokens_file};
 use bazaar_protocol::ErrorKind;
@@ -33,5 +35,12 @@ async fn trades_need_a_token_in_addition_to_a_certificate() -> Result<()> {
     // Keys are visible only with the token that sent them.
     cluster.run_bazaar("check", &["check", "--records", path, "--token", "till"]).await?;
     cluster.run_bazaar("check", &["check", "--token", "shop"]).await?;
+
+    // A bound token does not see the sales to other accounts, so its preview of a count would be wrong.
+    let file = cluster.directory().join("count.csv");
+    fs::write(&file, "name,quantity\nS1,5\n")?;
+    let (file, counted_at) = (file.to_string_lossy(), "--counted-at=2020-01-01T00:00:00Z");
+    let count = ["stocks", "import", &file, "--update", "--dry-run", counted_at, "--token", "alice"];
+    cluster.run_refused(&count, 1, "must read the orders of all accounts").await?;
     Ok(())
 }
