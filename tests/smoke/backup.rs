@@ -1,5 +1,10 @@
 //! A backup restores everything that clients rely on.
 
+use std::{
+    fs::{self, File},
+    time::UNIX_EPOCH,
+};
+
 use anyhow::{Context, Result, ensure};
 use bazaar_harness::{Cluster, Name, cluster::REPLICAS, wait::WAIT_MAX, wait_until};
 use bazaar_protocol::api::restore::RESTORE_PATH;
@@ -70,6 +75,8 @@ async fn a_backup_taken_under_load_restores_orders_keys_and_digests() -> Result<
     let (status, response) = new.trade("after", "S1", "sell", 1).await?;
     ensure!(status == 200 && response["data"]["transaction_number"] == orders + 1, "{status} {response}");
     new.check(None).await?;
+    let history = new.run_json("history", &["status", "--history"]).await?;
+    ensure!(history["complete_since"].is_string(), "the history must say that it begins at the restore: {history}");
 
     // The new cluster survives a failover too.
     let leader = new.leader().await?;
@@ -89,16 +96,26 @@ async fn a_restore_stops_at_most_one_replica_that_cannot_come_back() -> Result<(
     let id = taken["cluster_id"].as_str().context("no cluster id")?;
     // No check foresees this obstacle.
     for replica in REPLICAS {
-        std::fs::create_dir(cluster.data(Name::Replica(replica)).join("switched.json"))?;
+        fs::create_dir(cluster.data(Name::Replica(replica)).join("switched.json"))?;
     }
     cluster.run_refused(&["restore", &file, "--discard-orders", id], 3, "replica 3 has not come back").await?;
 
     // A replica checks its configuration again right before it stops.
-    std::fs::write(cluster.config(), "typo = 1")?;
+    fs::write(cluster.config(), "typo = 1")?;
     let switch = cluster.client().post(cluster.admin_url(1) + RESTORE_PATH);
     let refusal = switch.json(&serde_json::json!({ "plan": null, "discard_orders": id })).send().await?.text().await?;
     ensure!(refusal.contains("it could not restart"), "{refusal}");
     let (status, order) = cluster.trade("in the old cluster", "S1", "buy", 1).await?;
     ensure!(status == 200, "{order}");
     Ok(())
+}
+
+#[tokio::test]
+async fn the_status_warns_of_old_backups_beside_the_data_directory() -> Result<()> {
+    let mut cluster = Cluster::prepare("")?;
+    let backups = cluster.data(Name::Replica(1)).with_file_name("backups");
+    fs::create_dir(&backups)?;
+    File::create(backups.join("old.backup"))?.set_modified(UNIX_EPOCH)?;
+    cluster.launch_all().await?;
+    cluster.wait_status("no backup for").await.map(drop)
 }

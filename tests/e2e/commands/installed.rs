@@ -50,6 +50,9 @@ fn the_defaults_replace_no_file_and_a_refused_start_leaves_none() -> Result<()> 
           refused 'cannot read .*config/cluster.toml' $command --config config/cluster.toml
           refused 'cannot read .*config/cluster.toml' env BAZAAR_CONFIG=config/cluster.toml $command
         done
+        for server in bazaar-catalog bazaar-frontend 'bazaar-order-raft --id 1'; do
+          refused 'cannot read .*config/cluster.toml' $server --check
+        done
         refused 'cannot read .*mine.toml' env BAZAAR_CATALOG_STOCKS=mine.toml bazaar cluster start
         [ -z "$(ls -A)" ]
 
