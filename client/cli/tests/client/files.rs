@@ -6,6 +6,7 @@ use std::{
 };
 
 use bazaar_protocol::api::StockView;
+use bazaar_runtime::text_file::SETTINGS;
 use bazaar_shop::limits::STOCKS_MAX;
 use tempfile::TempDir;
 
@@ -151,6 +152,9 @@ async fn a_wrong_file_is_refused_and_reaches_the_terminal_escaped() {
             "{output:?}"
         );
     }
+    let output = shop.run_with("basket new --file input", format!("buy BoarCo {}", "x".repeat(100_000))).await;
+    ended(&output, 2, r#"invalid line 1 "buy BoarCo xxx"#);
+    assert!(output.stderr.len() < 1_000, "a long line is quoted only in part");
     // A pipe has no size to check beforehand.
     fs::write(&input, "buy BoarCo 1\n".repeat(100_000)).unwrap();
     let mut piped = command(&shop.fake, &["basket", "new", "--file", "-"]);
@@ -178,4 +182,18 @@ async fn the_configuration_is_read_like_other_files() {
     ended(&with_config("#\n".repeat(1 << 20).into()).await, 1, "larger than 1 MiB");
     ended(&with_config("\ninsecure\u{a0}= true".into()).await, 1, r"(the line has the character '\u{a0}')");
     ended(&with_config(r#""\u001b[2J" = 1"#.into()).await, 1, r"unknown setting `\u{1b}[2J`");
+}
+
+#[tokio::test]
+async fn setup_copies_a_stocks_file_that_is_larger_than_a_file_of_settings() {
+    let fake = Fake::start().await;
+    let directory = tempfile::tempdir().unwrap();
+    let bundles = directory.path().join("bundles");
+    let place = bundles.to_str().unwrap();
+    ended(&bazaar(&fake, &["setup", "localhost", "--dir", place]).await, 0, "");
+    let stock = |number| format!("[[stock]]\nname = 'Cup{number:060}'\nprice = 1\nquantity = 1\n");
+    let stocks: String = (0..=SETTINGS.bytes() / stock(0).len() as u64).map(stock).collect();
+    fs::write(bundles.join("operator/stocks.toml"), &stocks).unwrap();
+    ended(&bazaar(&fake, &["setup", "--dir", place]).await, 0, "");
+    assert!(fs::read_to_string(bundles.join("host-1/stocks.toml")).unwrap() == stocks);
 }
