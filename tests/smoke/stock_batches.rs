@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use bazaar_harness::{Cluster, Name};
 use bazaar_protocol::limits::BATCH_LISTINGS_MAX;
 use serde_json::{Value, json};
@@ -48,6 +48,13 @@ async fn each_change_of_a_batch_has_its_own_result_and_takes_effect_once() -> Re
     cluster.wait_all_ready().await?;
     let bare = json!({"key": "d", "action": "lower", "name": "S1", "quantity": 1, "version": 4});
     assert_eq!(results(cluster, &json!([bare, count("c"), unkeyed])).await?, json!(["stock_changed", 2, 5]));
+
+    // With the new cluster's id, a version holds again.
+    let id = cluster.health(1).await?.cluster_id.context("no cluster id")?;
+    let named = json!({"changes": [{"action": "lower", "name": "S1", "quantity": 1, "version": 5}]});
+    let request = cluster.client().post(cluster.url_of(Name::Catalog) + "/admin/stocks/batch").json(&named);
+    let response: Value = request.header("x-cluster-id", id.to_string()).send().await?.json().await?;
+    assert_eq!(response["data"][0]["stock_version"], 6, "{response}");
     Ok(())
 }
 
@@ -67,5 +74,10 @@ async fn an_import_of_several_batches_adds_and_updates_every_stock() -> Result<(
         }
         assert_eq!(cluster.stock("Cup5000").await?["version"], price);
     }
+
+    // A cursor of another cluster skips nothing, although the backlog is long enough to be read in pages.
+    let follow = ["orders", "--events", "--follow", "--after", "5@another", "--limit", "1"];
+    let output = cluster.run_bazaar("follow", &follow).await?;
+    ensure!(output.contains("starting again from event 1") && output.contains("continue with --after 1@"), "{output}");
     Ok(())
 }

@@ -7,6 +7,7 @@ use bazaar_protocol::{
     limits::PAGE_ORDERS_MAX,
 };
 use serde_json::{Value, json};
+use tokio::io::{AsyncBufReadExt, BufReader};
 
 use crate::{
     fake::Fake,
@@ -87,6 +88,32 @@ async fn a_list_that_is_cut_short_says_how_to_continue() {
     for (line, has_earlier) in [("orders", true), ("orders --limit 21", false), ("orders --after 1", false)] {
         assert_eq!(document(&fake, line).await["has_earlier"], has_earlier, "{line}");
         assert_eq!(run(&fake, line).await.1.contains("--all"), has_earlier, "{line}");
+    }
+}
+
+#[tokio::test]
+async fn more_than_a_page_of_the_newest_orders_says_whether_earlier_ones_exist() {
+    let fake = Fake::start().await;
+    fake.make_orders(MANY);
+    for (limit, first) in [(MANY - 1, 2), (MANY, 1), (MANY + 1, 1)] {
+        let (csv, notes) = run(&fake, &format!("orders --limit {limit} --output csv")).await;
+        assert_eq!(numbers(&csv), Vec::from_iter(first..=MANY), "{limit}");
+        assert_eq!(notes.contains("there are earlier orders"), first > 1, "{limit}: {notes}");
+    }
+}
+
+#[tokio::test]
+async fn follow_with_all_begins_at_the_first_order() {
+    let fake = Fake::start().await;
+    fake.make_orders(2);
+    let mut follow = command(&fake, &["orders", "--follow", "--all", "--output", "json"]);
+    let mut child = follow.stdout(Stdio::piped()).stderr(Stdio::null()).kill_on_drop(true).spawn().unwrap();
+    until(|| !fake.state().streams.is_empty()).await;
+    fake.make_orders(1);
+    let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
+    for number in 1..=3 {
+        let line = in_time(lines.next_line()).await.unwrap().unwrap();
+        assert_eq!(serde_json::from_str::<Value>(&line).unwrap()["number"], number);
     }
 }
 
