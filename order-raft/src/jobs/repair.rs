@@ -245,6 +245,7 @@ mod tests {
         let problems = cluster.replica.health().problems;
         assert!(problems[0].problem.contains("cannot read some of its data from its disk"), "{problems:?}");
         assert!(problems[0].problem.contains("; a repair starts in ") && cluster.replica.health().unreadable);
+        assert_eq!(condition.due_repair(&cluster.replica.view.config.raft), None, "neither part is given up yet");
 
         std::fs::remove_file(&file).unwrap();
         std::fs::write(&file, "rows").unwrap();

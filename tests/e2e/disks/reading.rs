@@ -20,7 +20,11 @@ const BAD_BLOCK_AFTER: Duration = Duration::from_secs(5);
 
 /// A cold cluster whose replicas give up an unreadable file after [`BAD_BLOCK_AFTER`].
 async fn start_impatient() -> Result<Cluster> {
-    Cluster::start_cold_with(&format!("raft.unreadable_repair_delay_ms = {}", BAD_BLOCK_AFTER.as_millis())).await
+    start_with_delay(BAD_BLOCK_AFTER).await
+}
+
+async fn start_with_delay(delay: Duration) -> Result<Cluster> {
+    Cluster::start_cold_with(&format!("raft.unreadable_repair_delay_ms = {}", delay.as_millis())).await
 }
 
 /// Replaces a file with one whose reads fail with EIO in any process, because none has memory at address 0.
@@ -133,14 +137,16 @@ async fn a_block_that_stays_unreadable_is_repaired() -> Result<()> {
 
 #[tokio::test]
 async fn a_log_that_stays_unreadable_at_the_start_is_replaced() -> Result<()> {
-    let mut cluster = start_impatient().await?;
+    // Clearly longer than the pauses between attempts, and than a short outage.
+    let delay = 3 * BAD_BLOCK_AFTER;
+    let mut cluster = start_with_delay(delay).await?;
     let name = Name::Replica(1);
     cluster.kill(name);
     make_unreadable(&cluster.data(name).join("synced"))?;
     let failing_since = Instant::now();
     cluster.launch(name)?;
     repaired(&cluster, 1, 1).await?;
-    ensure!(failing_since.elapsed() >= BAD_BLOCK_AFTER, "a brief outage would cost the replica its vote");
+    ensure!(failing_since.elapsed() >= delay, "a brief outage would cost the replica its vote");
     cluster.check(None).await.map(drop)
 }
 

@@ -172,6 +172,10 @@ fn errors_in_the_configuration_name_the_line_the_setting_and_the_value() {
         ("[raft]\nelection_timeout_ms = 199", "raft.election_timeout_ms: expected 200 to 30000, got 199"),
         ("[raft]\nleader_silence_ms = 30001", "raft.leader_silence_ms: expected 200 to 30000, got 30001"),
         (
+            "[raft]\nunreadable_repair_delay_ms = 600",
+            "raft.unreadable_repair_delay_ms: expected 1000 to 86400000, got 600",
+        ),
+        (
             "[frontend]\nhealth_check_interval_ms = 1001",
             "frontend.health_check_interval_ms: expected 10 to 1000, got 1001",
         ),

@@ -1,7 +1,7 @@
 //! On-disk state tests: snapshots, checkpoints, crashes and corruption.
 
 use super::*;
-use crate::adapters::state_machine::StateMachine;
+use crate::{adapters::state_machine::StateMachine, node::tests::wait_until};
 
 /// Checks a fault's kind, and that its message contains `reason`.
 #[track_caller]
@@ -395,4 +395,54 @@ fn a_start_rewrites_no_file_only_to_reset_its_sequence_numbers() {
     let db = state.current_db();
     db.db().set_options_cf(db.family(families::ORDERS), &[("bottommost_file_compaction_delay", "0")]).unwrap();
     assert_ne!(after_a_snapshot(4), before);
+}
+
+/// After a failed fsync, the name of the new generation may be only in the page cache.
+#[test]
+fn a_start_deletes_the_replaced_generation_only_after_it_has_stored_the_switch_again() {
+    let (directory, state) = open();
+    apply(&state, 1, &listed());
+    state.save().unwrap();
+    drop(state);
+    let [old, new, current] =
+        ["generation-1", "generation-2", "CURRENT"].map(|name| directory.path().join("state").join(name));
+    copy_directory(&old, &new);
+    std::fs::write(&current, "generation-2").unwrap();
+    // A link to a directory that does not exist cannot be written.
+    let obstacle = current.with_extension("new");
+    std::os::unix::fs::symlink("missing/file", &obstacle).unwrap();
+    let error = format!("{:#}", ReplicatedState::open(directory.path()).map(drop).unwrap_err());
+    assert!(error.contains("cannot write") && error.contains("CURRENT"), "{error}");
+    assert!(old.exists());
+
+    std::fs::remove_file(&obstacle).unwrap();
+    assert_eq!(ReplicatedState::open(directory.path()).unwrap().applied_index(), 1);
+    assert!(!old.exists());
+}
+
+#[tokio::test]
+async fn replaced_generations_are_deleted_as_their_disks_come_back() {
+    let root = tempfile::tempdir().unwrap();
+    let [first, second] = ["first", "second"].map(|name| root.path().join(name));
+    // Replaces the link in one step, so that a deletion never finds it missing.
+    let lead_to = |link: &Path, target: &Path| {
+        std::os::unix::fs::symlink(target, link.with_extension("new")).unwrap();
+        std::fs::rename(link.with_extension("new"), link).unwrap();
+    };
+    let file = root.path().join("file");
+    std::fs::write(&file, "").unwrap();
+    for link in [&first, &second] {
+        std::fs::create_dir(link.with_extension("disk")).unwrap();
+        lead_to(link, &link.with_extension("disk"));
+        let db = StateDb::open(&link.join("generation"), Faults::new(None)).unwrap();
+        db.retire();
+        lead_to(link, &file);
+        drop(db);
+    }
+    for link in [&first, &second] {
+        let generation = link.with_extension("disk").join("generation");
+        assert!(generation.exists());
+        lead_to(link, &link.with_extension("disk"));
+        wait_until("the generation is deleted", || !generation.exists()).await;
+    }
 }
