@@ -11,6 +11,7 @@ use bazaar_harness::{
 };
 use bazaar_protocol::status::events::EventDetails;
 use futures::future::try_join_all;
+use serde_json::json;
 
 #[tokio::test]
 async fn a_workload_has_no_mismatches_when_the_leader_is_killed() -> Result<()> {
@@ -28,7 +29,8 @@ async fn a_workload_has_no_mismatches_when_the_leader_is_killed() -> Result<()> 
 #[tokio::test]
 async fn a_key_sent_a_hundred_times_across_a_failover_trades_once() -> Result<()> {
     let mut cluster = Cluster::start().await?;
-    let leader = Name::Replica(cluster.leader().await?);
+    let id = cluster.leader().await?;
+    let leader = Name::Replica(id);
     let before = try_join_all((0..50).map(|_| cluster.trade("one-key", "S1", "sell", 3))).await?;
     cluster.kill(leader);
     let after = try_join_all((0..50).map(|_| cluster.trade("one-key", "S1", "sell", 3))).await?;
@@ -39,6 +41,8 @@ async fn a_key_sent_a_hundred_times_across_a_failover_trades_once() -> Result<()
     }
     let stock = cluster.stock("S1").await?;
     ensure!(stock["quantity"] == LISTED_QUANTITY + 3 && stock["version"] == 2, "{stock}");
+    let history = cluster.run_json("history", &["status", "--history"]).await?;
+    ensure!(history["unread"] == json!([id]), "the history must say whose records are missing: {history}");
     cluster.restart(leader).await?;
     cluster.check(None).await?;
     Ok(())

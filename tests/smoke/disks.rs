@@ -18,6 +18,9 @@ async fn replicas_that_all_fail_to_apply_an_entry_resume_when_their_disks_do() -
     cluster.wait_healthy_without_repair().await?;
     let (_, order) = cluster.trade("old-700", "S1", "buy", 1).await?;
     ensure!(order["data"]["number"] == 700, "{order}");
+    let history = cluster.run_json("history", &["status", "--history"]).await?;
+    let mut entries = history["recoveries"].as_array().into_iter().flatten();
+    ensure!(entries.any(|entry| entry["kind"] == "read_error"), "a failed read is no crash: {history}");
     Ok(())
 }
 

@@ -281,6 +281,13 @@ async fn the_page_shows_what_the_token_permits() -> Result<()> {
     page.wait_for("the trade carries the token", sold).await?;
     let kept = page.eval("[document.cookie, localStorage.length, location.href]").await?;
     ensure!(kept == json!(["", 0, format!("{}/ui#/market", fixture.cluster.url())]), "the token is in {kept}");
+
+    // The next user of this tab does not trade for the previous one's account.
+    page.replace_text("#account", "ann").await?;
+    sign_out().await?;
+    sign_in("shop").await?;
+    page.click("[data-key=S1] [data-action=sell]").await?;
+    page.wait_for_text("#trade-result", "order 2: sold 1 S1 at 15.99, without an account").await?;
     fixture.check_console().await
 }
 

@@ -87,6 +87,12 @@ async fn a_leader_is_not_removed_unless_another_voter_has_taken_over() {
          yet, and the election is still in progress; check with: bazaar members list";
     cluster.refuses(MemberChange::Remove { id: LEADER }, busy(text)).await;
     assert_eq!(cluster.voters(), [1, 2, LEADER].map(RaftId::initial));
+
+    // The history needs the cause, and for its durations a clock that is never set.
+    let events = cluster.replica.events.all();
+    let removal = EventDetails::transferring(2, TransferCause::Removal);
+    assert!(events.iter().any(|event| event.details == removal), "{events:?}");
+    assert!(events.iter().all(|event| event.uptime_ms.is_some()), "{events:?}");
 }
 
 #[tokio::test]

@@ -212,6 +212,15 @@ fn replicas_that_can_elect_nobody_are_not_said_to_hold_an_election() {
 }
 
 #[test]
+fn two_isolated_followers_are_a_lost_quorum_before_the_leader_has_noticed_them() {
+    let mut reports = [follower(1), follower(2), leader()];
+    for health in reports.iter_mut().flat_map(|report| &mut report.health) {
+        (health.ready, health.isolated) = (false, health.id != 3);
+    }
+    assert_eq!(assess(&reports, None, &ready()).blocker, Some(Blocker::Quorum));
+}
+
+#[test]
 fn a_slow_disk_is_named_with_and_without_a_leader() {
     let mut slow = follower(1);
     slow.health.as_mut().unwrap().sync_ms = 400;

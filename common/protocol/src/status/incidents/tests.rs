@@ -125,6 +125,10 @@ fn the_history_of_each_night_reads_as_recorded() {
     }
     show("Neither brief outages nor a crash loop hide a power failure and a long outage", night.history(&[]));
 
+    let mut night = Night::new();
+    night.start(1).wait(10_000).note(2, Snapshot { index: 9 }).wait(10_000).start(2);
+    show("One follower crashes only after the other is back", night.history(&[]));
+
     if std::env::var_os("UPDATE_DOCS").is_some() {
         std::fs::write(FILE, &text).unwrap();
     }
