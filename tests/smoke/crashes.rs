@@ -84,7 +84,8 @@ async fn a_replica_gets_purged_entries_from_another_after_an_absence_or_the_loss
 /// until the repair, so the older state must do: the log has the rest. All replicas must have purged their logs.
 async fn repair_from_an_older_state(cluster: &mut Cluster) -> Result<()> {
     let (leader, followers) = cluster.leader_and_followers().await?;
-    let (behind, gone) = (followers[0], followers[1]);
+    let behind = followers[0];
+    let gone = followers[1];
     let applied = cluster.health(leader).await?.applied.context("the leader has applied nothing")?;
     // With this snapshot, its state still reaches the start of the leader's log after a crash.
     wait_until(format!("replica {behind} has a snapshot of entry {applied}"), || async {

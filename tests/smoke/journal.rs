@@ -27,7 +27,8 @@ fn log(is_journal: bool) -> Result<String> {
 
 #[test]
 fn lines_have_their_priority_only_in_the_journal() -> Result<()> {
-    let (journal, file) = (log(true)?, log(false)?);
+    let journal = log(true)?;
+    let file = log(false)?;
     for (priority, words) in [("<4>", "typo"), ("<6>", "sending traces"), ("<3>", "is in use")] {
         ensure!(journal.lines().any(|line| line.starts_with(priority) && line.contains(words)), "{journal}");
         ensure!(file.lines().any(|line| !line.starts_with('<') && line.contains(words)), "{file}");

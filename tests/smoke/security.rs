@@ -39,7 +39,8 @@ async fn trades_need_a_token_in_addition_to_a_certificate() -> Result<()> {
     // A bound token does not see the sales to other accounts, so its preview of a count would be wrong.
     let file = cluster.directory().join("count.csv");
     fs::write(&file, "name,quantity\nS1,5\n")?;
-    let (file, counted_at) = (file.to_string_lossy(), "--counted-at=2020-01-01T00:00:00Z");
+    let file = file.to_string_lossy();
+    let counted_at = "--counted-at=2020-01-01T00:00:00Z";
     let count = ["stocks", "import", &file, "--update", "--dry-run", counted_at, "--token", "alice"];
     cluster.run_refused(&count, 1, "must read the orders of all accounts").await?;
     Ok(())

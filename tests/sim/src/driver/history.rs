@@ -151,7 +151,9 @@ fn is_listed(entries: &[Entry], id: u64, event: &RaftEvent, earlier: &[RaftEvent
 }
 
 fn check_entry(faults: &Faults<'_>, entry: &Entry) -> Result<()> {
-    let (truth, periods, now) = (faults.cluster.truth.borrow(), faults.periods.borrow(), faults.context.now());
+    let truth = faults.cluster.truth.borrow();
+    let periods = faults.periods.borrow();
+    let now = faults.context.now();
     let was_injected = |fault| periods.iter().any(|period| period.fault == fault);
     // The earliest and the latest true time of the record. After a jump of a clock, it can be any.
     let began = SystemTime::now().duration_since(UNIX_EPOCH)? - now;
@@ -186,7 +188,8 @@ fn check_entry(faults: &Faults<'_>, entry: &Entry) -> Result<()> {
             }
         }
         Kind::Election | Kind::Transfer => {
-            let (subject, other) = (entry.replicas.first().copied(), entry.last_named());
+            let subject = entry.replicas.first().copied();
+            let other = entry.last_named();
             let (old, new) = if entry.kind == Kind::Transfer { (subject, other) } else { (other, subject) };
             let seen = truth.leaders.get(&entry.term).copied();
             ensure!(seen.is_none() || seen == new, "replica {seen:?} led that term");

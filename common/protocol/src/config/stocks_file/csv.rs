@@ -59,10 +59,13 @@ fn rows(text: &str, header: &Header, quoting: bool, faults: &mut Faults) -> Resu
     let mut reader = reader(header.delimiter).quoting(quoting).from_reader(body.as_bytes());
     let mut entries = Vec::new();
     // The first lines that are no goods, and the number of all.
-    let (mut skipped, mut skipped_count) = (Vec::new(), 0);
+    let mut skipped = Vec::new();
+    let mut skipped_count = 0;
     let mut row = StringRecord::new();
     // The offset in `text` at which the previous row started and ended, and its line number.
-    let (mut start, mut end, mut line) = (0, header.end, 1);
+    let mut start = 0;
+    let mut end = header.end;
+    let mut line = 1;
     while reader.read_record(&mut row).map_err(|error| Failure::Other(ConfigError(error.to_string())))? {
         // The reader skips empty lines, so the row starts after those.
         let consumed = &text[end..header.end + reader.position().byte() as usize];
@@ -81,7 +84,8 @@ fn rows(text: &str, header: &Header, quoting: bool, faults: &mut Faults) -> Resu
         }
         // Even an extra empty value is an error: an unquoted decimal comma may have shifted the others.
         if row.len() != header.width {
-            let (expected, got) = (header.width, row.len());
+            let expected = header.width;
+            let got = row.len();
             faults
                 .add(line, format!("expected {expected} values to match the header, got {got} in {}", quoted(source)));
         } else {

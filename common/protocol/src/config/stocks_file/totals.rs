@@ -92,7 +92,8 @@ pub(super) fn verdicts(entries: &[Entry]) -> Vec<Verdict> {
     let footer = labels.iter().rposition(|label| *label != Label::Exact).map_or(entries.len(), |last| last + 1);
     let labelled = labels.iter().filter(|label| **label != Label::None).count();
     // The sums of the goods above the current row: all of them, and those since the last total.
-    let (mut all, mut group) = (Sums::default(), Sums::default());
+    let mut all = Sums::default();
+    let mut group = Sums::default();
     let mut has_totals = false;
     let mut verdicts = Vec::with_capacity(entries.len());
     for (index, (entry, label)) in entries.iter().zip(&labels).enumerate() {

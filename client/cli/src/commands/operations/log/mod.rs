@@ -203,7 +203,9 @@ async fn show(context: &Context, args: &LogArgs) -> Result<()> {
     let mut left = args.limit;
     let mut list = List::new(context.printer);
     // The first entry of the list, the first whose commit the replica has missed, and the first that conflicts.
-    let (mut first, mut missed, mut conflicting) = (None, None, None);
+    let mut first = None;
+    let mut missed = None;
+    let mut conflicting = None;
     let mut logs = None;
     if context.printer.format == Format::Table {
         print_line(format!("replica {}", replica.id));

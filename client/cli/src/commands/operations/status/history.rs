@@ -116,7 +116,8 @@ pub(super) async fn print(context: &Context) -> Result<()> {
     let replicas = Replica::all(&context.cluster()?, context.frontend.caller());
     let asking = async { tokio::join!(permitted_overview(&replicas), super::of_selected(context, &[])) };
     let (overview, status) = context.printer.wait_for("all processes to respond", asking).await;
-    let (overview, status) = (overview?, status?);
+    let overview = overview?;
+    let status = status?;
     let events = events(&replicas, &overview).await;
     ensure!(!events.is_empty(), CliError::new(Exit::Unavailable, "no replica responds with its events"));
     let unread = status.replicas.iter().map(|replica| replica.id).filter(|id| !events.contains_key(id)).collect();

@@ -182,7 +182,8 @@ impl<T: Followed> Follower<'_, T> {
     fn advance(&mut self, number: u64, may_skip: bool) -> Result<()> {
         let last = self.cursor.number;
         if number <= last || (!may_skip && number != last + 1) {
-            let (noun, next) = (T::NOUN, hint::command("check"));
+            let noun = T::NOUN;
+            let next = hint::command("check");
             bail!("the stream skipped from {noun} {last} to {noun} {number}; verify the data with: {next}");
         }
         self.cursor.number = number;
@@ -212,7 +213,8 @@ impl<T: Followed> Follower<'_, T> {
 /// Tells the user and [`explain_outages`] that the connection is lost.
 fn report_disconnect<T: Item>(disconnected: &watch::Sender<()>, cursor: &ClusterNumber, why: &Failure, wait: Duration) {
     disconnected.send_replace(());
-    let (noun, wait_ms) = (T::NOUN, wait.as_millis());
+    let noun = T::NOUN;
+    let wait_ms = wait.as_millis();
     print_note(&format!("disconnected after {noun} {} ({why}); reconnecting in {wait_ms} ms", cursor.number));
 }
 

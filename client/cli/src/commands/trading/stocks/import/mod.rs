@@ -251,7 +251,8 @@ async fn apply(
         let why = (target.explain)(&target.url, &failure);
         let is_full = failure.kind() == Some(ErrorKind::TooManyStocks);
         let next = if is_full { "removed stocks count too" } else { "run this again to continue" };
-        let (done, count) = (progress.position(), changes.len());
+        let done = progress.position();
+        let count = changes.len();
         CliError::caused_by(&failure, format!("{name} failed after {done} of {count} changes: {why}; {next}"))
     };
     let send = |batch| async move {
