@@ -87,11 +87,17 @@ impl<T: Item> List<T> {
     /// Prints what has been added, except the first rows of a table. Returns `false` if stdout is closed.
     #[must_use]
     pub fn flush(&mut self) -> bool {
-        if self.count > SHORT_ITEMS_MAX {
-            self.progress.set_message(format!("{} written", counted(self.count, T::NOUN)));
+        let is_long = self.count > SHORT_ITEMS_MAX;
+        if is_long {
             self.table.write(&mut self.text);
         }
-        self.print_lines()
+        let is_open = self.print_lines();
+        // Only after the write, because a reader such as `head` or `less` prints to the same terminal. By now it has
+        // closed the pipe, or it blocks the write.
+        if is_long && is_open {
+            self.progress.set_message(format!("{} written", counted(self.count, T::NOUN)));
+        }
+        is_open
     }
 
     /// Ends the list. JSON gets the `fields` of this object after the items. A table without rows is replaced by the text

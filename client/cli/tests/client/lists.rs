@@ -241,3 +241,16 @@ async fn an_export_and_a_check_show_their_progress_only_on_a_terminal() {
         assert!(output.status.success() && text(&output.stdout).contains(progress), "{line}: {output:?}");
     }
 }
+
+#[tokio::test]
+#[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "needs the script command of util-linux")]
+async fn no_progress_is_mixed_into_the_rows_that_head_prints() {
+    let fake = Fake::start().await;
+    fake.make_orders(MANY);
+    let inner = format!("'{}' orders --all --url {} | head -n 3", env!("CARGO_BIN_EXE_bazaar"), fake.url());
+    let mut script = tokio::process::Command::new("script");
+    script.args(["-qec", &format!("stty cols 80 rows 24; {inner}"), "/dev/null"]).env("TERM", "xterm");
+    let output = in_time(script.env_remove("NO_COLOR").stdin(Stdio::null()).output()).await.unwrap();
+    let screen = text(&output.stdout);
+    assert!(screen.contains("ORDER") && !screen.contains("written"), "{output:?}");
+}
