@@ -118,6 +118,17 @@ async fn follow_with_all_begins_at_the_first_order() {
 }
 
 #[tokio::test]
+async fn the_advice_of_a_short_list_can_be_appended_to_its_command() {
+    let fake = Fake::start().await;
+    fake.make_orders(21);
+    for (list, last) in [("orders", 21), ("orders --events", 22)] {
+        let line = format!("{list} --after 0 --limit 2");
+        assert_eq!(numbers(&run(&fake, &format!("{line} --after 2")).await.0), [3, 4], "{line}");
+        assert_eq!(numbers(&run(&fake, &format!("{line} --all")).await.0), Vec::from_iter(1..=last), "{line}");
+    }
+}
+
+#[tokio::test]
 async fn a_list_that_fails_midway_keeps_its_pages_and_says_how_to_continue() {
     let fake = Fake::start().await;
     fake.make_orders(MANY);

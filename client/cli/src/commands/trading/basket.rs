@@ -197,13 +197,13 @@ struct HoldsArgs {
     #[arg(long, requires = "made_by", conflicts_with = "limit")]
     cancel: bool,
     /// Show holds after this basket.
-    #[arg(long, value_name = "ID", default_value_t = 0)]
+    #[arg(long, value_name = "ID", default_value_t = 0, overrides_with = "after")]
     after: u64,
     /// Maximum number of holds.
     #[arg(long, value_name = "HOLDS", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
     limit: u32,
     /// Show all holds, however many there are.
-    #[arg(long, conflicts_with = "limit")]
+    #[arg(long, overrides_with = "limit")]
     all: bool,
 }
 

@@ -75,13 +75,13 @@ pub struct OrderArgs {
 #[command(after_help = EXAMPLES)]
 pub struct OrdersArgs {
     /// Show orders after this NUMBER or NUMBER@CLUSTER [default: the newest orders, or with --follow only new ones].
-    #[arg(long, value_name = "CURSOR", allow_negative_numbers = true)]
+    #[arg(long, value_name = "CURSOR", allow_negative_numbers = true, overrides_with = "after")]
     pub after: Option<ClusterNumber>,
     /// Maximum number of orders [default: 20, or unlimited with --follow or --events].
     #[arg(long, value_name = "ORDERS", value_parser = clap::value_parser!(u64).range(1..))]
     pub limit: Option<u64>,
     /// Show all orders, from the first or from --after.
-    #[arg(long, conflicts_with = "limit")]
+    #[arg(long, overrides_with = "limit")]
     pub all: bool,
     /// Show only orders of this stock.
     #[arg(long, value_name = "NAME")]
