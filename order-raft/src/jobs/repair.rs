@@ -244,7 +244,7 @@ mod tests {
         assert!(!state.old_corruption().unwrap().is_readable_again().await);
         let problems = cluster.replica.health().problems;
         assert!(problems[0].problem.contains("cannot read some of its data from its disk"), "{problems:?}");
-        assert!(problems[0].problem.contains("; a repair starts in ") && cluster.replica.health().unreadable);
+        assert!(problems[0].problem.contains("(a repair starts in ") && cluster.replica.health().unreadable);
         assert_eq!(condition.due_repair(&cluster.replica.view.config.raft), None, "neither part is given up yet");
 
         std::fs::remove_file(&file).unwrap();

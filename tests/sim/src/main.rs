@@ -162,7 +162,7 @@ fn show(Run { verdict, story, trace, simulated, directory }: Run) -> Result<()> 
     print_line(story.trim_end());
     print_line(format_args!("trace {trace} of {simulated:.1?}; logs and data are in {}", directory.keep().display()));
     match verdict {
-        Ok(summary) => print_line(summary),
+        Ok(summary) => print_line(format_args!("{summary}\nthe seed passed")),
         Err(violation) => {
             print_line(format_args!("VIOLATION: {violation}"));
             anyhow::bail!("the seed failed");

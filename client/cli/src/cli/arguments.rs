@@ -13,13 +13,14 @@ use crate::output::{
 };
 
 /// Other tools' names for our subcommands, such as `docker compose up`.
-const SYNONYMS: [(&str, &str); 6] = [
+const SYNONYMS: [(&str, &str); 7] = [
     ("up", "start"),
     ("down", "stop"),
     ("ps", "status"),
     ("unpause", "resume"),
     ("partition", "isolate"),
     ("history", "status --history"),
+    ("export", "stocks --output csv"),
 ];
 
 /// Parses the command line. Exits if it is invalid or asks for help.

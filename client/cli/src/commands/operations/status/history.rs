@@ -114,10 +114,9 @@ impl Report for HistoryReport {
 /// Prints the history. Fails if no replica responds.
 pub(super) async fn print(context: &Context) -> Result<()> {
     let replicas = Replica::all(&context.cluster()?, context.frontend.caller());
-    let asking = async { tokio::join!(permitted_overview(&replicas), super::of_selected(context, &[])) };
-    let (overview, status) = context.printer.wait_for("all processes to respond", asking).await;
-    let overview = overview?;
-    let status = status?;
+    // In turn, because the status blocks while it looks for local processes, and other requests could time out meanwhile.
+    let status = context.printer.wait_for("all processes to respond", super::of_selected(context, &[])).await?;
+    let overview = context.printer.wait_for("the replicas to respond", permitted_overview(&replicas)).await?;
     let events = events(&replicas, &overview).await;
     ensure!(!events.is_empty(), CliError::new(Exit::Unavailable, "no replica responds with its events"));
     let unread = status.replicas.iter().map(|replica| replica.id).filter(|id| !events.contains_key(id)).collect();
