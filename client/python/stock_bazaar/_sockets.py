@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from contextlib import ExitStack, suppress
 from functools import partial
 from http.client import HTTPResponse
+from io import BufferedReader, RawIOBase
 from threading import Thread
 from time import monotonic
 from typing import Any, cast
@@ -86,10 +87,38 @@ def _connect(call: Call, url: URL) -> socket.socket:
     raise last_error
 
 
-def _tunnel(sock: socket.socket, proxy: Proxy, url: URL) -> None:
+def limit_wait(sock: socket.socket, call: Call) -> None:
+    # Setting a timeout is a system call, which lets another thread take the interpreter.
+    if (seconds := call.patience()) != sock.gettimeout():
+        sock.settimeout(seconds)
+
+
+class _Reader(RawIOBase):
+    """Limits each read by the time that is left. A socket's timeout starts anew with every byte that arrives."""
+
+    def __init__(self, sock: socket.socket, call: Call):
+        self.sock, self.call = sock, call
+
+    def readable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: Any) -> int:
+        limit_wait(self.sock, self.call)
+        return self.sock.recv_into(buffer)
+
+    def makefile(self, _mode: str) -> BufferedReader:
+        """All that `HTTPResponse` needs from a socket."""
+        return BufferedReader(self)
+
+
+def open_response(sock: socket.socket, call: Call, method: str | None = None) -> HTTPResponse:
+    return HTTPResponse(cast(socket.socket, _Reader(sock, call)), method=method)
+
+
+def _tunnel(sock: socket.socket, call: Call, proxy: Proxy, url: URL) -> None:
     target = f"{url.host_subcomponent}:{url.port}"
     send_request(sock, "CONNECT", target, {"Host": target, **proxy.headers})
-    with HTTPResponse(sock, method="CONNECT") as response:
+    with open_response(sock, call, "CONNECT") as response:
         response.begin()
         if not 200 <= response.status < 300:
             raise proxy_failure(response.status)
@@ -115,7 +144,7 @@ def open_socket(call: Call) -> socket.socket:
                 sock.settimeout(min(call.patience(), CONNECT_SECONDS_MAX))
                 sock = proxy.tls.wrap_socket(sock, server_hostname=_certified_name(proxy.address))
             sock.settimeout(call.patience())
-            _tunnel(sock, proxy, url)
+            _tunnel(sock, call, proxy, url)
         if not tls:
             return sock
         sock.settimeout(min(call.patience(), CONNECT_SECONDS_MAX))

@@ -15,7 +15,7 @@ from urllib3.util import wait_for_read
 from ._calls import CALLS_IN_FLIGHT_MAX, IDLE_SECONDS_MAX, Call, Request, Session, is_reusable_after
 from ._failures import connect_failure, exchange_failure
 from ._frontend import Frontend
-from ._sockets import open_socket, send_request
+from ._sockets import limit_wait, open_response, open_socket, send_request
 from .response import ResponseInfo
 
 CHUNK_BYTES_MAX = 1 << 18
@@ -92,12 +92,11 @@ class Transport(Session[_Pool]):
         method, target, headers = call.http_request()
         sock, is_reusable = pool.take(call), False
         try:
-            _limit_wait(sock, call)
+            limit_wait(sock, call)
             # A server may refuse a request and hang up before it has read the body. Its response says why.
             with suppress(ConnectionError, ssl.SSLEOFError):
                 send_request(sock, method, target, headers, call.request.body)
-            _limit_wait(sock, call)
-            with HTTPResponse(sock) as response:
+            with open_response(sock, call) as response:
                 response.begin()
                 # http.client skips no interim response but 100, and would give the final one to the next call.
                 while response.status < 200:
@@ -105,7 +104,6 @@ class Transport(Session[_Pool]):
                     response.begin()
                 call.on_head(response.status, response.headers.raw_items())
                 while response.length != 0:
-                    _limit_wait(sock, call)
                     if not (chunk := response.read1(CHUNK_BYTES_MAX)):
                         break
                     yield from call.on_chunk(chunk)
@@ -121,12 +119,6 @@ class Transport(Session[_Pool]):
                 sock.close()
             if self.is_closed:
                 pool.close()
-
-
-def _limit_wait(sock: socket.socket, call: Call) -> None:
-    # Setting a timeout is a system call, which lets another thread take the interpreter.
-    if (seconds := call.patience()) != sock.gettimeout():
-        sock.settimeout(seconds)
 
 
 def _may_lack_headers(response: HTTPResponse) -> bool:

@@ -253,7 +253,20 @@ def the_timeout_covers_every_step(client):
         while True:
             connection.sendall(b"1\r\n \r\n")
 
-    for reply in [b"", response()[:-1], endless]:
+    def trickle(start, part):
+        def reply(connection):
+            connection.sendall(start)
+            while not never.wait(0.03):
+                connection.sendall(part)
+
+        return reply
+
+    slow_head = trickle(b"HTTP/1.1 200 OK\r\nX: ", b"x")
+    proxied = secure_server().url
+    with patch.dict(os.environ, HTTPS_PROXY=Server(slow_head).url):
+        failure(UnknownOutcome, "time", buy, client(proxied, ca=CA), timeout=0.1)
+    trickles = [slow_head, trickle(CHUNKED + b"1;", b"x"), trickle(b"", b"HTTP/1.1 102 Processing\r\n\r\n")]
+    for reply in [b"", response()[:-1], endless, *trickles]:
         # The connection is from a call without a timeout.
         bazaar = client(Server(response(), reply).url)
         buy(bazaar)
