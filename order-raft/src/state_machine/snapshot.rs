@@ -197,6 +197,8 @@ impl Generations {
         };
         match self.try_create(db, newest) {
             Err(_) if !is_same_directory() => self.try_create(db, newest),
+            // The deletion came after the last step that could notice it.
+            Ok((_, path)) if !path.exists() => self.try_create(db, newest),
             result => result,
         }
     }
