@@ -103,6 +103,25 @@ async fn a_directory_that_disappears_is_not_created_again() -> Result<()> {
 }
 
 #[tokio::test]
+async fn a_directory_that_is_emptied_stays_empty() -> Result<()> {
+    let mut cluster = Cluster::start().await?;
+    trade(&cluster, "100").await?;
+    for name in WITH_DATA {
+        let data = cluster.data(name);
+        let aside = data.with_extension("aside");
+        fs::create_dir(&aside)?;
+        cluster.signal(name, "STOP")?;
+        for entry in fs::read_dir(&data)?.collect::<Result<Vec<_>, _>>()? {
+            fs::rename(entry.path(), aside.join(entry.file_name()))?;
+        }
+        cluster.signal(name, "CONT")?;
+        stops(&mut cluster, name, "was emptied").await?;
+        ensure!(fs::read_dir(&data)?.count() == 0, "{name} has written into the empty directory");
+    }
+    Ok(())
+}
+
+#[tokio::test]
 #[cfg_attr(not(feature = "root"), ignore = "needs root")]
 async fn nothing_is_written_below_a_disk_that_is_unmounted() -> Result<()> {
     let mut cluster = Cluster::prepare(SMALL_SNAPSHOTS)?;

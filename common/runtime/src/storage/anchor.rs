@@ -18,13 +18,16 @@ use std::{
     io::ErrorKind,
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
-    sync::{LazyLock, OnceLock},
+    sync::{
+        LazyLock, OnceLock,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
 use anyhow::{Context, Result, anyhow};
 
-use super::data_dir::make_private;
+use super::data_dir::{LOCK, MARKER, make_private};
 use crate::process::{clock::ticks, start::exit_now};
 
 /// The environment variable in which a server that restarts itself passes on [`START`].
@@ -55,12 +58,14 @@ pub fn enter(path: &Path) -> Result<PathBuf> {
     Ok(".".into())
 }
 
-/// Exits with code 1 if the path of the data directory no longer leads to the one that this process has entered. Blocks.
+/// Exits with code 1 if the path of the data directory no longer leads to the one that this process has entered, or if
+/// that was emptied. Blocks.
 pub fn exit_if_displaced() {
     let Some(path) = ENTERED.get() else { return };
     let identity = |path: &Path| fs::metadata(path).map(|found| (found.dev(), found.ino()));
     let what = match (identity(&from_start(path)), identity(Path::new("."))) {
         (Ok(found), Ok(own)) if found != own => "was replaced by another directory",
+        (Ok(_), Ok(_)) if was_emptied() => "was emptied",
         (Err(error), _) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => "disappeared",
         // A disk that was mounted over a parent directory may belong to another user.
         (Err(error), _) if error.kind() == ErrorKind::PermissionDenied => "became inaccessible",
@@ -72,6 +77,15 @@ pub fn exit_if_displaced() {
         path.display()
     );
     exit_now(&error, 1)
+}
+
+/// Whether the marker and the lock file have both vanished. Any new file would then make the directory look foreign.
+fn was_emptied() -> bool {
+    static HAD_FILES: AtomicBool = AtomicBool::new(false);
+    let had_files = HAD_FILES.load(Ordering::SeqCst);
+    let is_empty = [LOCK, MARKER].iter().all(|name| matches!(fs::exists(name), Ok(false)));
+    HAD_FILES.fetch_or(!is_empty, Ordering::SeqCst);
+    had_files && is_empty
 }
 
 /// Resolves a path from the user against the directory in which the process was started.
