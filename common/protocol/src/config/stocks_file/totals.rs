@@ -90,7 +90,9 @@ pub(super) fn verdicts(entries: &[Entry]) -> Vec<Verdict> {
     let labels: Vec<Label> = entries.iter().map(label).collect();
     // A report can end with several such rows, such as "Total" and "Average".
     let footer = labels.iter().rposition(|label| *label != Label::Exact).map_or(entries.len(), |last| last + 1);
-    let labelled = labels.iter().filter(|label| **label != Label::None).count();
+    // A word in another column may be a brand.
+    let labelled =
+        entries.iter().zip(&labels).filter(|(it, label)| **label != Label::None && !it.is_marked_total).count();
     // The sums of the goods above the current row: all of them, and those since the last total.
     let mut all = Sums::default();
     let mut group = Sums::default();

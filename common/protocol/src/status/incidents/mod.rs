@@ -55,7 +55,7 @@ pub enum Kind {
     Transfer,
     /// A start after a run that recorded no stop.
     Crash,
-    /// A start after a clean stop.
+    /// A start after a run that was told to stop. The records do not show whether it finished doing so.
     Restart,
     /// A start that the process has made itself, because it could not read its data.
     ReadError,
@@ -216,7 +216,9 @@ fn of_event(
             let start = match previous.map(|it| &it.details) {
                 Some(ReadFailed) => return Some(entry(Kind::ReadError, "started again after a failed disk read")),
                 None | Some(SetAside { .. } | Other) => entry(Kind::Return, "started"),
-                _ if earlier().any(|it| it.details == Stopping) => entry(Kind::Restart, "started after a clean stop"),
+                _ if earlier().any(|it| it.details == Stopping) => {
+                    entry(Kind::Restart, "started after a requested stop")
+                }
                 _ => entry(Kind::Crash, "started after a crash"),
             };
             Incident { last_record: previous.map(|it| it.unix_ms).max(*last_entry_unix_ms), ..start }
