@@ -36,11 +36,23 @@ def has_float_maximum(case):
     return any(isinstance(change.get(field), float) for change in changes for field in ("max_quantity", "max_per_account"))
 
 
+def rejects_each_excess(case, response):
+    """Whether a batch has quantities above the limit, and its 200 response has an error for each of them."""
+    if case.operation.label != "POST /admin/stocks/batch" or response.status_code != 200:
+        return False
+    pairs = zip(case.body["changes"], response.json()["data"])
+    fields = ("quantity", "on_hand", "max_quantity", "max_per_account")
+    excess = [result for change, result in pairs for value in map(change.get, fields) if isinstance(value, int) and value > 10**15]
+    return bool(excess) and all("error" in result for result in excess)
+
+
 @schemathesis.hook
 def filter_failure(context, failure, case, response):
     """Returns whether a failure counts."""
     if type(failure).__name__ == "RejectedPositiveData" and b"invalid maximum" in response.content:
         return not has_float_maximum(case)
+    if type(failure).__name__ == "AcceptedNegativeData" and rejects_each_excess(case, response):
+        return False
     # A batch of stock changes has the rules of a single one.
     label = case.operation.label.replace("/admin/stocks/batch", "/admin/stocks")
     return not any(

@@ -130,6 +130,8 @@ pub fn finish(routes: OpenApiRouter, title: &str, description: &str) -> Routes {
     });
     document["security"] = json!([{"token": []}, {}]);
     omit_nulls(&mut document["components"]["schemas"]);
+    let bodies = fields(&mut document["components"]["schemas"]).filter(|(name, _)| name.ends_with("Body"));
+    bodies.for_each(|(_, schema)| close_variants(schema));
 
     let mut tags = Vec::new();
     let mut parameters = QueryParameters::default();
@@ -191,6 +193,14 @@ fn remove_null_variant(schema: &mut Value) {
     }
 }
 
+/// utoipa ignores `deny_unknown_fields` on enums, but all request bodies reject unknown fields.
+fn close_variants(body: &mut Value) {
+    let variants = body.get_mut("oneOf").and_then(Value::as_array_mut).into_iter().flatten();
+    for variant in variants.filter(|variant| variant["properties"].is_object()) {
+        variant["additionalProperties"] = json!(false);
+    }
+}
+
 /// Completes the description of one operation. Replaces its response headers with references, corrects the schema of
 /// its request body, and adds one response for each error status. The errors are those that every request can get, and
 /// those that the handler lists in `x-errors`.
@@ -208,12 +218,7 @@ fn complete(operation: &mut Value) {
     // `null`.
     if let Some(schema) = operation.pointer_mut("/requestBody/content/application~1json/schema") {
         remove_null_variant(schema);
-    }
-    // utoipa ignores `deny_unknown_fields` on enums, but all request bodies reject unknown fields.
-    if let Some(Value::Array(variants)) = operation.pointer_mut("/requestBody/content/application~1json/schema/oneOf") {
-        for variant in variants.iter_mut().filter(|variant| variant["properties"].is_object()) {
-            variant["additionalProperties"] = json!(false);
-        }
+        close_variants(schema);
     }
     // `x-errors` can contain nested arrays, so flatten it.
     let mut listed = Vec::from_iter(operation.as_object_mut().and_then(|operation| operation.remove("x-errors")));
