@@ -242,7 +242,7 @@ class LaterEvent(TypedDict):
     type: Literal["(a later type)"]
 
 
-class ListStockBody(TypedDict):
+class ListStockBody(TypedDict, closed=True):
     action: Literal["list"]
     key: NotRequired[IdempotencyKey | None]
     max_per_account: NotRequired[int]
@@ -254,7 +254,7 @@ class ListStockBody(TypedDict):
     sellers: NotRequired[Sellers]
 
 
-class RepriceStockBody(TypedDict):
+class RepriceStockBody(TypedDict, closed=True):
     action: Literal["reprice"]
     key: NotRequired[IdempotencyKey | None]
     name: StockName
@@ -262,7 +262,7 @@ class RepriceStockBody(TypedDict):
     reference: NotRequired[Reference | None]
 
 
-class RestockStockBody(TypedDict):
+class RestockStockBody(TypedDict, closed=True):
     action: Literal["restock"]
     key: NotRequired[IdempotencyKey | None]
     name: StockName
@@ -270,14 +270,14 @@ class RestockStockBody(TypedDict):
     reference: NotRequired[Reference | None]
 
 
-class RemoveStockBody(TypedDict):
+class RemoveStockBody(TypedDict, closed=True):
     action: Literal["remove"]
     key: NotRequired[IdempotencyKey | None]
     name: StockName
     reference: NotRequired[Reference | None]
 
 
-class LowerStockBody(TypedDict):
+class LowerStockBody(TypedDict, closed=True):
     """
     Subtracts from the units on hand, even below the held quantity.
     """
@@ -290,7 +290,7 @@ class LowerStockBody(TypedDict):
     version: NotRequired[int]
 
 
-class SetStockBody(TypedDict):
+class SetStockBody(TypedDict, closed=True):
     """
     Updates the given fields atomically and leaves the others unchanged.
     """
