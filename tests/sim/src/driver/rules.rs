@@ -96,10 +96,20 @@ pub(super) async fn calms_down(cluster: &Cluster<'_>) -> Result<(Node, u64)> {
     }
 }
 
+fn receives_a_snapshot(replica: Node) -> bool {
+    fs::read_dir(replica.data().join("incoming")).is_ok_and(|mut entries| entries.next().is_some())
+}
+
 /// Waits until a replica leads a term after `old`, and has committed an entry of it. Returns that term.
 async fn elects_after(cluster: &Cluster<'_>, old: u64) -> Result<u64> {
-    let deadline = cluster.context.now() + RESUME_MAX;
+    let began = cluster.context.now();
+    let mut deadline = began + RESUME_MAX;
     loop {
+        // The quorum may need a follower that lagged behind the purged entries. It syncs each file of its snapshot in
+        // turn, which takes half a minute on the slowest disks.
+        if cluster.replicas.iter().any(|replica| receives_a_snapshot(*replica)) {
+            deadline = (cluster.context.now() + RESUME_MAX).min(began + HEAL_MAX);
+        }
         let healths = join_all(cluster.replicas.iter().map(|replica| cluster.observe(*replica))).await;
         let mut ready = healths.into_iter().flatten().filter(|health| health.ready && health.leader == Some(health.id));
         if let Some(leader) = ready.find(|leader| leader.term > old) {
