@@ -4,11 +4,11 @@ use std::{path::Path, sync::Once};
 
 use anyhow::{Context, Result};
 use bazaar_runtime::{Shown, telemetry::process::require_space};
-use rocksdb::{IteratorMode, ReadOptions, WriteBatch, checkpoint::Checkpoint, properties::CUR_SIZE_ALL_MEM_TABLES};
+use rocksdb::{IteratorMode, WriteBatch, checkpoint::Checkpoint, properties::CUR_SIZE_ALL_MEM_TABLES};
 
 use super::{
     families::FAMILIES,
-    options::{open_to_read, open_writable},
+    options::{open_to_verify, open_writable},
     store::{STEP_BYTES, StateDb},
 };
 use crate::raft::fault::{Fault, FaultKind};
@@ -70,11 +70,10 @@ impl StateDb {
     /// Reads all of a checkpoint to verify its checksums. A checkpoint that was deleted as a whole counts as success.
     pub fn verify(path: &Path) -> Result<(), Fault> {
         let read_all = || -> Result<(), Fault> {
-            let db = open_to_read(path)?;
+            let db = open_to_verify(path)?;
             for family in FAMILIES.into_iter().filter_map(|name| db.cf_handle(name)) {
-                let mut options = ReadOptions::default();
-                options.fill_cache(false);
-                for row in db.iterator_cf_opt(family, options, IteratorMode::Start) {
+                // The iterator must fill the cache, or RocksDB skips the filters of the files that it opens.
+                for row in db.iterator_cf(family, IteratorMode::Start) {
                     row?;
                 }
             }

@@ -243,6 +243,42 @@ fn verify_detects_a_corrupt_checkpoint() {
     StateDb::verify(&path).unwrap();
 }
 
+/// A replica fails when it opens a file with a corrupt filter, so no snapshot or backup may pass one on. RocksDB opens
+/// the first few files with the database, and the others when an iterator needs them.
+#[test]
+fn verify_detects_a_corrupt_filter_in_any_file() {
+    for is_compacted in [false, true] {
+        let (_directory, state) = open();
+        let db = state.current_db();
+        let outcomes = db.family(families::OUTCOMES);
+        db.db().set_options_cf(outcomes, &[("disable_auto_compactions", "true")]).unwrap();
+        apply(&state, 1, &listed());
+        for index in 2..20 {
+            apply(&state, index, &Command::new(vec![trade(&format!("k{index}"), "A", Side::Sell, 1)]));
+            state.save().unwrap();
+        }
+        if is_compacted {
+            db.db().compact_range_cf(outcomes, None::<&[u8]>, None::<&[u8]>);
+        }
+        let (_, path) = state.generations.make_checkpoint(&state.flush_db().unwrap()).unwrap();
+        let mut tables = db.db().live_files().unwrap();
+        tables.retain(|table| table.column_family_name == families::OUTCOMES);
+        assert!(!tables.is_empty() && tables.iter().all(|table| (table.level > 0) == is_compacted));
+        for table in tables {
+            let file = path.join(table.name.trim_start_matches('/'));
+            let intact = std::fs::read(&file).unwrap();
+            // A bloom filter ends with -1, its variant, its number of probes, and two zeros.
+            let ends_filter = |bytes: &[u8]| matches!(bytes, [0xff, 0, 1..=30, 0, 0]);
+            let mut bytes = intact.clone();
+            bytes[intact.windows(5).position(ends_filter).unwrap() - 1] ^= 1;
+            std::fs::write(&file, bytes).unwrap();
+            assert_fault(&StateDb::verify(&path).unwrap_err(), FaultKind::Corrupt, "block_type = Filter");
+            std::fs::write(&file, intact).unwrap();
+        }
+        StateDb::verify(&path).unwrap();
+    }
+}
+
 #[test]
 fn incomplete_checkpoints_are_deleted_at_the_next_start() {
     let (directory, state) = open();
