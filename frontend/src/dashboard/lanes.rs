@@ -123,7 +123,7 @@ fn newest_log(replica: &ReplicaState, all: &[ReplicaState]) -> Option<LogView> {
     let mut log = own.log.clone();
     for leader in all.iter().filter_map(|other| other.raft.as_ref()).filter(|other| other.term == own.term) {
         // `matched` is the last index that the leader knows this replica to have stored.
-        let matched = leader.followers.iter().rfind(|follower| follower.id == own.id).and_then(|it| it.matched);
+        let matched = leader.followers.iter().find(|follower| follower.id == own.id).and_then(|it| it.matched);
         let end = log.last.and_then(|last| log.entry(last));
         // Only a log that already continues with the leader's term can be extended without knowing what was truncated.
         if matched > log.last && end.is_some_and(|end| end.term == leader.term) {

@@ -1,6 +1,6 @@
 //! The admin listener's routes: Raft state, log, inventory, backups, snapshots, leadership transfers and membership.
 
-use std::{fs, io, sync::Arc, time::Instant};
+use std::{collections::BTreeSet, fs, io, sync::Arc, time::Instant};
 
 use axum::{
     extract::State,
@@ -10,7 +10,7 @@ use axum::{
 use bazaar_protocol::{
     ClusterId, ErrorKind,
     api::{
-        BootstrapStep, BootstrapView, Data, DigestView, Finalized, InitialMember, MemberChange, Members,
+        BootstrapStep, BootstrapView, Data, DigestView, Finalized, InitialMember, MemberChange, MemberView, Members,
         admin::{Finding, Inventory, InventoryStock, Transfer},
     },
     internal::{JoinReply, JoinRequest, RejoinReply, RejoinRequest},
@@ -116,19 +116,19 @@ async fn raft(State(replica): Shared) -> Result<Outline<Data<RaftView>>, ApiFail
     let totals = replica.state.totals();
     let leads = status.role == bazaar_protocol::api::Role::Leader;
     let mut members = replica.view.members().members;
-    let mut followers = Vec::new();
+    // Only the leader knows the progress of the others. A replica that is being replaced is a member twice.
+    let others: BTreeSet<_> = members.iter().map(|it| it.id).filter(|id| leads && *id != replica.view.id()).collect();
+    let followers = others.into_iter().filter_map(|id| MemberView::of_replica(&members, id));
+    let followers = Vec::from_iter(followers.map(|member| FollowerView {
+        id: member.id,
+        matched: member.lag.zip(metrics.last_log_index).map(|(lag, last)| last.saturating_sub(lag)),
+        lag: member.lag,
+        lag_ms: member.lag_ms,
+        problem: member.problem.clone(),
+    }));
+    // The progress is shown once, under `followers`.
     for member in &mut members {
-        // The progress of a member is shown once, under `followers`. Only the leader knows it.
-        let follower = FollowerView {
-            id: member.id,
-            matched: member.lag.zip(metrics.last_log_index).map(|(lag, last)| last.saturating_sub(lag)),
-            lag: member.lag.take(),
-            lag_ms: member.lag_ms.take(),
-            problem: member.problem.take(),
-        };
-        if leads && member.id != replica.view.id() {
-            followers.push(follower);
-        }
+        (member.lag, member.lag_ms, member.problem) = (None, None, None);
     }
     let view = RaftView {
         id: replica.view.id(),

@@ -416,3 +416,18 @@ async fn a_learner_that_has_acknowledged_nothing_has_a_time_lag() {
     let lags = || view.members().members.into_iter().find(|member| member.id == 3).map(|it| (it.lag, it.lag_ms));
     wait_until("its lag grows", || lags().is_some_and(|(entries, ms)| entries.is_none() && ms > Some(0))).await;
 }
+
+#[tokio::test]
+async fn the_raft_view_lists_a_replica_once_while_it_is_replaced() {
+    let cluster = Cluster::start(2).await;
+    let mute = listen().await;
+    let member = Member { peers: mute.local_addr().unwrap().to_string(), ..Member::default() };
+    let replacement = RaftId { incarnation: RaftId::initial(2).incarnation + 1, ..RaftId::initial(2) };
+    in_time(cluster.replica.view.raft.add_learner(replacement, member, false)).await.unwrap();
+    let url = format!("http://{}/admin/raft", cluster.config.replica(LEADER).unwrap().admin);
+    let view: serde_json::Value = Caller::new().get(url).send().await.unwrap().json().await.unwrap();
+    let followers = view["data"]["followers"].as_array().unwrap().iter();
+    // Only the replacement has acknowledged nothing.
+    let shown = Vec::from_iter(followers.map(|it| (it["id"].as_u64().unwrap(), it["matched"].is_null())));
+    assert_eq!((shown.len(), shown[1]), (2, (2, true)), "{view}");
+}
