@@ -81,6 +81,18 @@ fn the_hints_bring_back_processes_that_are_down_paused_or_isolated() -> Result<(
 }
 
 #[test]
+fn a_stop_logs_no_failure_and_a_start_advises_nothing_for_a_replica_that_repairs_itself() -> Result<()> {
+    let cluster = Local::start()?;
+    let logs = succeeds(&cluster, "bazaar buy S0 1; c stop; cat data/*/replica-*.log")?.out;
+    ensure!(logs.contains("stopping") && !logs.contains("transfer failed"), "{logs}");
+    let started = succeeds(&cluster, "rm data/replica-1/raft/*.log; c start")?;
+    ensure!(!started.out.contains("replace"), "{started:?}");
+    let status = succeeds(&cluster, "bazaar status")?.out;
+    ensure!(status.contains("replica 1 was repaired"), "{status}");
+    Ok(())
+}
+
+#[test]
 fn the_hints_bring_back_replicas_without_the_clusters_data() -> Result<()> {
     let rows: &[(&str, &[&str])] = &[
         ("wipe 1; c kill 2", &["start replica-1, replica-2", "if replica-1 has lost its data, replace it"]),

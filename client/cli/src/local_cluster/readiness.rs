@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use bazaar_protocol::{ApiError, ErrorKind, config::ClusterConfig};
+use bazaar_protocol::{ApiError, ErrorKind, api::Health, config::ClusterConfig};
 use bazaar_runtime::process::occupant;
 use tokio::time::{Instant, sleep};
 
@@ -13,7 +13,7 @@ use crate::{
     output::exit::{CliError, Exit, Failure},
 };
 
-/// How long a corrupt replica gets to start repairing itself.
+/// How long a corrupt replica gets to repair itself.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a process gets to become ready before the state of the cluster is consulted. Most starts take less.
 const GRACE: Duration = Duration::from_secs(1);
@@ -84,9 +84,11 @@ impl LocalCluster {
         }
         let is_awake = |name| self.controls(name) && !self.is_paused(name);
         let is_starting = overview.reports().iter().any(|it| it.health.is_err() && is_awake(Name::Replica(it.id)));
-        if is_starting
-            || (waited < REPAIR_TIMEOUT && overview.healths().any(|it| it.has_unusable_data() && !it.outdated))
-        {
+        // After the repair of its log, a replica is a learner until the leader gives it its vote back.
+        let is_in_repair = |it: &Health| {
+            (it.has_unusable_data() && !it.outdated) || (it.corrupt_copies > 0 && !overview.may_vote(it.id))
+        };
+        if is_starting || (waited < REPAIR_TIMEOUT && overview.healths().any(is_in_repair)) {
             return Ok(false);
         }
         Ok(overview.lacks_quorum()
