@@ -14,12 +14,8 @@ pub fn url_encoded(text: &str) -> impl Display {
 
 /// The text as one shell word, quoted if necessary.
 pub fn shell_word(text: &str) -> String {
-    let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "-_./:=@%+,".contains(letter);
-    // A word that starts with `=` needs quotes too, because zsh replaces `=name` with the path of that command.
-    if !text.is_empty() && !text.starts_with('=') && text.chars().all(is_plain) {
-        return text.to_owned();
-    }
-    format!("'{}'", text.replace('\'', r"'\''"))
+    let quoted = shlex::Quoter::new().allow_nul(true).quote(text);
+    quoted.expect("only NUL cannot be quoted").into_owned()
 }
 
 /// Joins the first `shown_max` items, and counts the others: `lamp, mug, and 3 more`.

@@ -142,7 +142,7 @@ async fn the_command_the_leader_and_a_trade_all_say_when_no_majority_is_left() -
     buy.args(["buy", "S0", "1", "--key", "k", "--url", &cluster.prepared.url()]);
     let error = run(buy)?.err;
     let (reason, hint) = error.lines().last().and_then(|line| line.split_once("; ")).context("no hint")?;
-    ensure!(reason.starts_with("error: outcome unknown: ") && hint == "retry safely with --key 'k'", "{error}");
+    ensure!(reason.starts_with("error: outcome unknown: ") && hint == "retry safely with --key k", "{error}");
 
     // A leader without a majority votes for any replica with the whole log, so the paused one could take its place. The
     // killed one has missed a trade, and cannot be elected (Raft paper, section 5.4.1).

@@ -23,9 +23,9 @@ async fn every_exit_code_comes_with_the_next_step() {
     fake.state().refused_trades = 1;
     ended(&bazaar(&fake, &buy("1")[..4]).await, 4, "--key");
     fake.state().refused_trades = 1;
-    ended(&bazaar(&fake, &buy("1")).await, 4, "--key 'k'");
+    ended(&bazaar(&fake, &buy("1")).await, 4, "--key k");
     fake.state().unknown_trades = 1;
-    ended(&bazaar(&fake, &buy("1")).await, 4, "--key 'k'");
+    ended(&bazaar(&fake, &buy("1")).await, 4, "--key k");
     ended(&bazaar(&fake, &buy("1")).await, 0, "");
     ended(&bazaar(&fake, &["log", "--data", "no/such/directory"]).await, 1, "--data");
 }
@@ -125,7 +125,7 @@ async fn a_trade_has_an_unknown_outcome_after_a_proxy_error_but_not_after_a_tls_
     let fake = Fake::start().await;
     let buy = ["trade", "buy", "BoarCo", "1", "--key", "k"];
     fake.state().foreign_trades = 1;
-    ended(&bazaar(&fake, &buy).await, 4, "--key 'k'");
+    ended(&bazaar(&fake, &buy).await, 4, "--key k");
     let again = bazaar(&fake, &[&buy[..], &["--output", "json"]].concat()).await;
     assert_eq!(serde_json::from_slice::<Value>(&again.stdout).unwrap()["replayed"], 1);
     let url = fake.url().replace("http:", "https:");
@@ -258,7 +258,7 @@ async fn a_retry_that_cannot_connect_names_its_key_for_the_shell() {
     let fake = Fake::start().await;
     let (_socket, address) = closed_port().await;
     let args = ["trade", "buy", "BoarCo", "1", "--key=-it's", "--url", &format!("http://{address}")];
-    ended(&bazaar(&fake, &args).await, 4, r"--key='-it'\''s'");
+    ended(&bazaar(&fake, &args).await, 4, r#"--key="-it's""#);
 }
 
 #[tokio::test]

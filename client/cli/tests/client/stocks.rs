@@ -46,7 +46,7 @@ async fn a_change_with_an_unknown_outcome_can_be_repeated_with_its_key() {
     fake.state().unknown_trades = 1;
     let output = bazaar(&fake, &add).await;
     assert_eq!(output.status.code(), Some(4));
-    assert!(text(&output.stderr).contains("retry safely with --key 'k'"), "{}", text(&output.stderr));
+    assert!(text(&output.stderr).contains("retry safely with --key k"), "{}", text(&output.stderr));
     let expected = "added NewCo: 500 at 9.99 (duplicate key; nothing changed)\n";
     assert_eq!(text(&bazaar(&fake, &add).await.stdout), expected);
     let again = bazaar(&fake, &[&add[..7], &["--config", &config]].concat()).await;

@@ -4,7 +4,7 @@
 //! with that key applies the change at most once.
 
 use anyhow::{Result, bail};
-use bazaar_protocol::{Attempt, ClusterId, ErrorKind};
+use bazaar_protocol::{Attempt, ClusterId, ErrorKind, text::shell_word};
 use bazaar_runtime::process::output;
 use bazaar_shop::IdempotencyKey;
 use serde::Serialize;
@@ -128,10 +128,10 @@ impl Change {
 
     /// An error that says `what` happened and how to retry with the same key.
     fn error(&self, exit: Exit, what: &str) -> CliError {
-        // Shell-quote the key. A key that starts with `-` is attached with `=` so that it is not parsed as a flag.
-        let key = self.key.as_str().replace('\'', r"'\''");
-        let separator = if key.starts_with('-') { '=' } else { ' ' };
-        let mut error = CliError::new(exit, format!("{what}; retry safely with --key{separator}'{key}'"));
+        // A key that starts with `-` is attached with `=` so that it is not parsed as a flag.
+        let separator = if self.key.as_str().starts_with('-') { '=' } else { ' ' };
+        let key = shell_word(self.key.as_str());
+        let mut error = CliError::new(exit, format!("{what}; retry safely with --key{separator}{key}"));
         error.key = Some(self.key.clone());
         error
     }

@@ -8,7 +8,7 @@
 //! the user presses Ctrl-C while `bazaar buy GameStart 3` waits:
 //!
 //! ```text
-//! outcome unknown: interrupted; retry safely with --key '019c5f0c-...'
+//! outcome unknown: interrupted; retry safely with --key 019c5f0c-...
 //! ```
 //!
 //! The same command with that key prints the first attempt's order if there was one, and otherwise makes the trade.
