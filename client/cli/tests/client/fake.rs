@@ -112,13 +112,18 @@ impl Fake {
         };
         let stocks = listed.into_iter().map(|name| (name, stock(name))).collect();
         let state = Arc::new(Mutex::new(FakeState { stocks, ..FakeState::default() }));
-        let address = serve(&state).await;
+        let address = serve(routes(&state)).await;
         Self { state, address }
     }
 
     /// Another listener with the same state.
     pub(crate) async fn another(&self) -> SocketAddr {
-        serve(&self.state).await
+        serve(routes(&self.state)).await
+    }
+
+    /// Another fake with the same state, on which `own` replaces the usual routes of its paths.
+    pub(crate) async fn overriding(&self, own: Router) -> Self {
+        Self { state: Arc::clone(&self.state), address: serve(own.fallback_service(routes(&self.state))).await }
     }
 
     /// Adds orders that alternately buy and sell one unit of BoarCo, without a request.
@@ -164,8 +169,8 @@ fn new_order(number: u64, stock: &StockView, side: Side, quantity: Quantity, key
     }
 }
 
-async fn serve(state: &Arc<Mutex<FakeState>>) -> SocketAddr {
-    let routes = Router::new()
+fn routes(state: &Arc<Mutex<FakeState>>) -> Router {
+    Router::new()
         .route("/readyz", get(readiness))
         .route("/token", get(|| async { Json(json!({"data": {"name": null, "scopes": ["read", "trade"]}})) }))
         .route("/stocks", get(stocks))
@@ -187,7 +192,10 @@ async fn serve(state: &Arc<Mutex<FakeState>>) -> SocketAddr {
         .route("/admin/stocks/batch", post(change_stocks))
         .route("/admin/log", get(log))
         .layer(middleware::map_response_with_state(Arc::clone(state), withhold))
-        .with_state(Arc::clone(state));
+        .with_state(Arc::clone(state))
+}
+
+async fn serve(routes: Router) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     tokio::spawn(async move { axum::serve(listener, routes).await.unwrap() });
@@ -204,7 +212,7 @@ async fn withhold(State(state): Shared, method: Method, response: Response) -> R
     response
 }
 
-fn error(kind: ErrorKind) -> Response {
+pub(crate) fn error(kind: ErrorKind) -> Response {
     let status = StatusCode::from_u16(kind.status()).unwrap();
     // Commands show the message, so a test can tell which error ended a command.
     let mut body = json!({"error": {"code": kind.status(), "message": kind.as_str(), "kind": kind}});

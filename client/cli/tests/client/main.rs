@@ -2,11 +2,14 @@
 
 mod commands;
 mod exits;
+mod experiments;
 mod fake;
 mod files;
 mod flags;
 mod lists;
+mod local_cluster;
 mod pages;
 mod stocks;
 mod streams;
 mod support;
+mod trading;
