@@ -101,8 +101,30 @@ async fn the_commands_trade_hold_and_return_baskets() -> Result<()> {
     let numbers = newest["orders"].as_array().into_iter().flatten().filter_map(|order| order["number"].as_u64());
     ensure!(numbers.eq(555..=2054), "{newest}");
 
+    let broken = "basket return 5 1:1 --no-restock --key broken";
+    script(
+        &cluster,
+        &[
+            ("stocks add Mug --price 2 --quantity 10", 0, ""),
+            ("stocks add Cup --price 3 --quantity 10", 0, ""),
+            ("basket new buy Mug 3 buy Cup 2", 0, "basket 5: confirmed"),
+            ("basket return 5 0:4 1:1", 5, "the line with index 0: return limit exceeded: 3 of this order"),
+            (broken, 0, "returned 1 line (orders 2057), total -3.00"),
+            (broken, 0, "returned 1 line (orders 2057), total -3.00 (duplicate key"),
+            ("order --key broken", 0, "returned 1 line (orders 2057)"),
+            ("basket return 5", 0, "returned 2 lines (orders 2058, 2059), total -9.00"),
+            ("buy Cup 10 --key many", 5, "9 available"),
+            ("order --key many", 5, "the trade with this key was rejected: insufficient quantity"),
+            ("stocks set Mug --max-per-account 2", 0, ""),
+            ("buy Mug 1", 5, "requires an account; use --account"),
+            ("stocks close Cup --key closing", 0, ""),
+            ("order --key closing", 5, "this key belongs to a stock change"),
+            ("buy Cup 1", 5, "the stock is closed; reopen it with"),
+        ],
+    )?;
+
     cluster.kill_all()?;
-    for line in ["basket new buy S1 1", "basket confirm 2", "basket cancel 2", "return 3"] {
+    for line in ["basket new buy S1 1", "basket confirm 2", "basket cancel 2", "basket return 2", "return 3"] {
         script(&cluster, &[(line, 3, "cannot connect"), (&format!("{line} --key k"), 4, "retry safely with --key")])?;
     }
     Ok(())

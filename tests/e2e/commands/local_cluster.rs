@@ -19,10 +19,14 @@ use bazaar_harness::{
     command::{Running, run},
     ports::Ports,
     process::binary,
+    refusal::check_reason,
     wait::{POLL_INTERVAL, WAIT_MAX},
     wait_until,
 };
-use bazaar_protocol::status::events::EventDetails;
+use bazaar_protocol::{
+    config::{ClusterConfig, FrontendConfig},
+    status::events::EventDetails,
+};
 use serde_json::Value;
 
 /// Three replicas, the catalog and a frontend.
@@ -125,6 +129,13 @@ fn fails(command: Command) -> Result<String> {
     Ok(done.err)
 }
 
+/// Runs a command that must fail with this exit code and this reason.
+fn refused(command: Command, code: i32, reason: &str) -> Result<()> {
+    let done = run(command)?;
+    ensure!(done.status.code() == Some(code), "{done:?}");
+    check_reason(&done.err, reason)
+}
+
 #[test]
 fn simultaneous_starts_or_restarts_leave_one_process_of_each_kind() -> Result<()> {
     let cluster = Local::prepare()?;
@@ -178,6 +189,20 @@ fn commands_that_cannot_succeed_stop_no_process() -> Result<()> {
         );
     }
     fs::write(&config, &good)?;
+    // The right configuration with another directory, and the reverse.
+    let with = |verb: &str, data: PathBuf, config: &Path| {
+        let mut command = Command::new(binary("bazaar"));
+        command.args(["cluster", verb, "--data"]).arg(data).arg("--config").arg(config);
+        command
+    };
+    let elsewhere = |verb| with(verb, cluster.data().with_file_name("elsewhere"), &config);
+    let right_data = format!("add --data {}", cluster.data().display());
+    refused(elsewhere("status"), 3, &right_data)?;
+    refused(elsewhere("start"), 1, "or stop the cluster whose replica-1 has it")?;
+    check_reason(&run(elsewhere("stop"))?.out, &right_data)?;
+    let copy = config.with_file_name("copy.toml");
+    fs::write(&copy, &good)?;
+    refused(with("restart", cluster.data(), &copy), 2, "copy.toml; correct --config or --data")?;
     cluster.succeeds(&["pause", "1"])?;
     let told = cluster.succeeds(&["start"])?;
     ensure!(told.contains("replica-1 is paused") && told.contains("bazaar cluster resume 1"), "{told}");
@@ -319,24 +344,50 @@ fn restart_without_a_majority_says_how_to_start_the_others() -> Result<()> {
 }
 
 #[test]
-fn replace_keeps_the_old_data_directory() -> Result<()> {
-    let cluster = Local::start()?;
-    let done = run(cluster.command(&["replace", "2"]))?;
-    ensure!(done.status.success() && done.out.contains("replaced replica 2"), "{done:?}");
-    let aside: &Path = &cluster.data().join("replica-2.replaced-1");
-    ensure!(done.err.contains(&aside.display().to_string()) && aside.join("BAZAAR").exists(), "{done:?}");
-    cluster.wait_healthy()?;
+fn the_number_of_frontends_is_kept_until_a_start_changes_it() -> Result<()> {
+    let cluster = Local::prepare()?;
+    // The ports of the second frontend are outside this cluster's block, so they need an address of their own.
+    let mut text = fs::read_to_string(cluster.prepared.config())?;
+    let FrontendConfig { public, internal, admin, .. } = ClusterConfig::parse(&text)?.frontend;
+    for address in [&public, &internal, &admin] {
+        text = text.replace(&address.to_string(), &format!("127.0.0.2:{}", address.port()));
+    }
+    fs::write(cluster.prepared.config(), text)?;
+    let second = format!("http://127.0.0.2:{}", public.port() + 100);
+
+    let mut same_port = cluster.command(&["start", "--frontends", "2"]);
+    same_port.env("BAZAAR_FRONTEND_PUBLIC", public.to_string());
+    refused(same_port, 1, "frontend-2 cannot both listen on")?;
+    check_reason(&cluster.succeeds(&["start", "--frontends", "2"])?, &second)?;
+    let mut buy = Command::new(binary("bazaar"));
+    buy.args(["buy", "S0", "1", "--url", &second]);
+    let bought = run(buy)?;
+    ensure!(bought.status.success(), "{bought:?}");
+
+    refused(cluster.command(&["start", "--frontends", "1"]), 1, "frontend-2 is still running")?;
+    cluster.succeeds(&["stop", "frontend-2"])?;
+    cluster.succeeds(&["start"])?;
+    ensure!(cluster.pids()?.len() == PROCESSES + 1, "the second frontend was forgotten");
+    cluster.succeeds(&["stop", "frontend-2"])?;
+    for arguments in [&["start", "--frontends", "1"][..], &["start"]] {
+        ensure!(!cluster.succeeds(arguments)?.contains(&second) && cluster.pids()?.len() == PROCESSES, "{arguments:?}");
+    }
     Ok(())
 }
 
 #[tokio::test]
-async fn a_replacement_shows_its_catch_up_and_a_restart_records_nothing_old() -> Result<()> {
+async fn a_replacement_keeps_the_old_data_and_shows_its_catch_up_and_a_restart_records_nothing_old() -> Result<()> {
     let cluster = Local::start()?;
     cluster.succeeds(&["compact"])?;
-    let replaced = cluster.succeeds(&["replace", "1"])?;
-    for step in ["replica 1 started with an empty log", "installed a snapshot", "replica 1 caught up"] {
-        ensure!(replaced.contains(step), "{replaced}");
+    let done = run(cluster.command(&["replace", "1"]))?;
+    for step in
+        ["replaced replica 1", "replica 1 started with an empty log", "installed a snapshot", "replica 1 caught up"]
+    {
+        ensure!(done.status.success() && done.out.contains(step), "{done:?}");
     }
+    let aside = cluster.data().join("replica-1.replaced-1");
+    ensure!(done.err.contains(&aside.display().to_string()) && aside.join("BAZAAR").exists(), "{done:?}");
+    cluster.wait_healthy()?;
     let has_new_voters = |event: &EventDetails| matches!(event, EventDetails::VotersChanged { .. });
     for id in [1, 2] {
         let recorded = || async { cluster.prepared.events(id).await.ok().filter(|all| all.iter().any(has_new_voters)) };
