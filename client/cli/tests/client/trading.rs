@@ -55,7 +55,9 @@ async fn after_a_broken_connection_a_lookup_is_unavailable_and_a_trade_is_unknow
 
 #[tokio::test]
 async fn cancelling_all_holds_skips_those_that_have_ended_but_no_other_failure() {
-    for (status, kind, code, printed) in [(409, "basket_closed", 0, "cancelled 2 holds\n"), (403, "forbidden", 5, "")] {
+    for (status, kind, code, printed) in
+        [(409, "basket_confirmed", 0, "cancelled 2 holds\n"), (403, "forbidden", 5, "")]
+    {
         let fake = Fake::start().await;
         fake.state().holds.extend([1, 2, 3]);
         let refuse = async move || {
@@ -72,28 +74,30 @@ async fn cancelling_all_holds_skips_those_that_have_ended_but_no_other_failure()
 #[tokio::test]
 async fn an_import_goes_on_after_a_concurrent_addition_but_not_after_another_failure() {
     let fake = Fake::start().await;
-    let file = "name,price,quantity\nNewCo,1,1\n";
+    let file = "name,price,quantity\nFirst,1,1\nNewCo,1,1\n";
     let failing_with = async |kind: ErrorKind| {
         let failure = json!({"error": {"code": kind.status(), "message": "no", "kind": kind}});
-        let batch = post(async move || Json(json!({"data": [failure]})));
+        let batch =
+            post(async move || Json(json!({"data": [{"name": "First", "stock_version": 1, "shortfall": 0}, failure]})));
         import(&fake.overriding(Router::new().route("/admin/stocks/batch", batch)).await, file, &[]).await
     };
     let raced = failing_with(ErrorKind::AlreadyListed).await;
     ended(&raced, 0, "");
-    assert_eq!(text(&raced.stdout), "already listed and not changed: 1 stock (NewCo)\n");
+    assert_eq!(text(&raced.stdout), "added 1 stock (First)\nalready listed and not changed: 1 stock (NewCo)\n");
     let full = failing_with(ErrorKind::TooManyStocks).await;
-    ended(&full, 5, "NewCo failed after 0 of 1 changes: no; removed stocks count too");
+    ended(&full, 5, "NewCo failed after 1 of 2 changes: no; removed stocks count too");
     assert_eq!(text(&full.stdout), "");
 
     let denied = Router::new().route("/admin/stocks/batch", post(async || error(ErrorKind::Forbidden)));
     let denied = import(&fake.overriding(denied).await, file, &[]).await;
     ended(&denied, 5, "use a token with the 'manage' scope; run this again to continue");
+    ended(&denied, 5, "First failed after 0 of 2 changes");
 }
 
 #[tokio::test]
 async fn an_import_without_update_names_the_rules_that_it_has_not_applied() {
     let fake = Fake::start().await;
-    for (column, value) in [("sellers", "nobody"), ("max_per_account", "2"), ("open", "false")] {
+    for (column, value) in [("sellers", "nobody"), ("max_per_account", "2"), ("is_open", "false")] {
         let output = import(&fake, &format!("name,price,quantity,{column}\nBoarCo,15.99,1000,{value}\n"), &[]).await;
         ended(&output, 0, "");
         assert!(text(&output.stdout).contains("different rules in the file, not applied: 1 stock"), "{output:?}");
@@ -118,9 +122,12 @@ async fn an_import_refuses_an_unknown_field_and_a_time_without_a_zone() {
 #[tokio::test]
 async fn the_command_that_an_import_suggests_keeps_the_columns() {
     let fake = Fake::start().await;
-    let output = import(&fake, "SKU,price,quantity\nBoarCo,2,1000\n", &["--column", "name=SKU"]).await;
-    let shown = text(&output.stdout) + &text(&output.stderr);
-    assert!(shown.contains("--update --column quantity= --column name=SKU"), "{shown}");
+    fake.make_orders(1);
+    let flags = ["--update", "--column", "name=SKU", "--column", "quantity=Left"];
+    let output = import(&fake, "SKU,price,Left\nBoarCo,2,1000\n", &flags).await;
+    ended(&output, 2, "could put sold units");
+    let stderr = text(&output.stderr);
+    assert!(stderr.contains("quantity= --column 'name=SKU'") && !stderr.contains("quantity=Left"), "{stderr}");
 }
 
 #[tokio::test]

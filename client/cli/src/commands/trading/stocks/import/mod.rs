@@ -247,11 +247,12 @@ async fn apply(
     let caller = context.frontend.caller();
     let progress = progress_bar(context.printer.format, changes.len() as u64).with_message("changes imported");
     let abort = |name: StockName, failure: Failure| {
+        // Finishing moves the bar to its end.
+        let done = progress.position();
         progress.finish_and_clear();
         let why = (target.explain)(&target.url, &failure);
         let is_full = failure.kind() == Some(ErrorKind::TooManyStocks);
         let next = if is_full { "removed stocks count too" } else { "run this again to continue" };
-        let done = progress.position();
         let count = changes.len();
         CliError::caused_by(&failure, format!("{name} failed after {done} of {count} changes: {why}; {next}"))
     };
@@ -275,8 +276,8 @@ async fn apply(
                     _ => bail!(abort(name, Failure::Api(error))),
                 },
             }
+            progress.inc(1);
         }
-        progress.inc(batch.len() as u64);
     }
     progress.finish_and_clear();
     report.unchanged.sort_unstable();
