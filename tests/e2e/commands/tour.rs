@@ -11,6 +11,7 @@ use bazaar_harness::{
     Cluster, Name,
     command::{Finished, Running, run},
     process::{binary, send_signal},
+    refusal::check_reason,
     wait::POLL_INTERVAL,
     wait_until,
 };
@@ -178,10 +179,21 @@ fn without_a_cluster_the_tour_explains_how_to_start_one() -> Result<()> {
 }
 
 #[test]
-fn the_crash_of_a_leader_or_follower_causes_no_errors() -> Result<()> {
+fn every_kind_of_failover_has_its_own_fault_and_causes_no_errors() -> Result<()> {
     let cluster = Local::start()?;
-    for victim in ["leader", "follower", "random"] {
-        let arguments = ["failover", "--victim", victim, "--clients", "2", "--output", "json"];
+    cluster.succeeds(&["isolate", "1"])?;
+    let Finished { status, err, .. } = run(bazaar(&cluster, &["failover"]))?;
+    ensure!(status.code() == Some(3) && err.contains("replica 1 is isolated; reconnect it"), "{status}: {err}");
+    // A restart ends the isolation, so 'leader' means this replica.
+    check_reason(&cluster.succeeds(&["restart", "leader"])?, "restarted replica-1")?;
+
+    let log = |id: u64| fs::read_to_string(cluster.data().join(format!("log/replica-{id}.log")));
+    // The last field says how often the victim logs a start, a graceful stop and an isolation.
+    for (victim, how, expected) in
+        [("leader", "kill", [1, 0, 0]), ("follower", "isolate", [0, 0, 1]), ("random", "stop", [1, 1, 0])]
+    {
+        let before = [log(1)?.len(), log(2)?.len(), log(3)?.len()];
+        let arguments = ["failover", "--victim", victim, "--how", how, "--clients", "2", "--output", "json"];
         let Finished { status, out, err } = run(bazaar(&cluster, &arguments))?;
         ensure!(status.success(), "{victim}: {status}\n{err}\n{out}");
         let report: Value = serde_json::from_str(&out)?;
@@ -191,14 +203,71 @@ fn the_crash_of_a_leader_or_follower_causes_no_errors() -> Result<()> {
         ensure!(round["total_ms"].as_f64().is_some_and(|pause_ms| pause_ms > 0.0), "{round}");
         let has_timeline = round["steps"].as_array().is_some_and(|steps| !steps.is_empty());
         ensure!(has_timeline == (round["successor"] != round["leader"]), "{round}");
+        let id = round["victim"].as_u64().context("no victim")?;
+        let logged = log(id)?.split_off(before[id as usize - 1]);
+        ensure!(
+            ["replica started", "start: stopping", "is isolated from"].map(|line| logged.matches(line).count())
+                == expected,
+            "{how}: {logged}"
+        );
     }
+
+    let pids = cluster.pids()?;
+    let results = cluster.prepared.directory().join("results");
+    let mut transfers = bazaar(&cluster, &["failover", "--how", "transfer", "--rounds", "2", "--clients", "2"]);
+    transfers.arg("--out").arg(&results);
+    let Finished { status, out, err } = run(transfers)?;
+    ensure!(status.success() && out.ends_with("; 0 errors\n") && cluster.pids()? == pids, "{status}\n{err}\n{out}");
+    check_reason(&out, "the slowest failover, in round ")?;
+    let report: Value = serde_json::from_str(&fs::read_to_string(results.join("failover.json"))?)?;
+    let rounds = report["rounds"].as_array().context("no rounds")?;
+    ensure!(rounds.len() == 2 && rounds.iter().all(|round| round["successor"] != round["victim"]), "{report}");
+    let orders: u64 = rounds.iter().filter_map(|round| round["clients"]["accepted"].as_u64()).sum();
+    check_reason(&out, &format!("all {orders} exist unchanged"))?;
+    // Each of the two charts shades each round.
+    ensure!(fs::read_to_string(results.join("failover.svg"))?.matches(">leader ").count() == 4);
     cluster.wait_healthy()?;
     stocks_are_untouched(&cluster)
 }
 
+/// Runs a failover during which some trades fail, because its stock is closed.
+async fn failover_with_failed_trades(cluster: &Local) -> Result<Finished> {
+    let stocks = |arguments: &[&str]| {
+        let mut command = Command::new(binary("bazaar"));
+        command.arg("stocks").args(arguments).arg("--config").arg(cluster.prepared.config());
+        let done = run(command)?;
+        ensure!(done.status.success(), "{done:?}");
+        Ok(done.out)
+    };
+    let processes = cluster.pids()?.len();
+    // The clients trade until the victim is back, and its restart needs this lock.
+    let lock = File::open(cluster.data().join("run/lock"))?;
+    lock.lock()?;
+    let failover = Running::start(&mut bazaar(cluster, &["failover", "--victim", "follower", "--clients", "2"]))?;
+    wait_until("the victim is killed", || async { (cluster.pids().ok()?.len() < processes).then_some(()) }).await?;
+    let listed = stocks(&[])?;
+    let name = listed.split_whitespace().find(|word| word.starts_with("demo-")).context("no temporary stock")?;
+    stocks(&["close", name])?;
+    let leader = cluster.leader().await?;
+    let last = async || cluster.prepared.raft(leader).await.ok()?.log.last;
+    let closed = wait_until("the leader responds", last).await?;
+    // A rejection is an entry too.
+    wait_until("trades are rejected", || async { last().await.filter(|index| *index > closed + 5) }).await?;
+    stocks(&["open", name])?;
+    drop(lock);
+    failover.finish()
+}
+
 #[tokio::test]
-async fn an_interrupted_failover_resumes_the_paused_leader() -> Result<()> {
+async fn a_failover_restores_its_victim_even_after_failed_trades_or_an_interruption() -> Result<()> {
     let cluster = Local::start()?;
+    let Finished { status, out, err } = failover_with_failed_trades(&cluster).await?;
+    ensure!(status.code() == Some(1) && err.contains("failed request"), "{status}: {err}");
+    check_reason(&out, "! cannot trade demo-")?;
+    let kept = err.split_once("the acknowledged orders are in ").and_then(|(_, rest)| rest.lines().next());
+    ensure!(!fs::read(kept.context("the records are not named")?)?.is_empty());
+    cluster.wait_healthy()?;
+
     let has_paused_process = || {
         let is_paused = |pid| fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(|stat| stat.contains(") T "));
         cluster.pids().is_ok_and(|pids| pids.into_iter().any(is_paused))
