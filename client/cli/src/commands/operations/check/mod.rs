@@ -314,7 +314,8 @@ async fn read_inventories(reachable: &[Replica]) -> Inventories {
 /// Reads every copy of the stocks: first those of the catalog and the frontends, then those of the replicas.
 async fn read_stocks(caller: &Caller, catalog: &Address, frontends: &[Frontend], reachable: &[Replica]) -> StockCopies {
     let frontends = frontends.iter().map(async |frontend| {
-        let stocks = frontend.get_stocks().await;
+        // Without the request id, so that the same failure twice in a row counts as no change.
+        let stocks = frontend.get_stocks().await.map_err(Failure::from);
         (frontend.url().to_owned(), stocks.map(|reply| reply.data).map_err(|failure| failure.to_string()))
     });
     // Accept stale values from the catalog. A distant or slow catalog gets no lease and so rejects current reads, but
