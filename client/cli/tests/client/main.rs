@@ -8,6 +8,7 @@ mod files;
 mod flags;
 mod lists;
 mod local_cluster;
+mod operations;
 mod pages;
 mod stocks;
 mod streams;

@@ -1,0 +1,62 @@
+//! `bazaar certs` on a directory of files.
+
+use std::fs;
+
+use rcgen::{CertificateParams, KeyPair, date_time_ymd};
+use time::{Duration, OffsetDateTime};
+
+use super::scripted::{Scripted, printed};
+use crate::support::ended;
+
+#[tokio::test]
+async fn each_rotation_step_needs_the_one_before_and_can_be_repeated() {
+    let cluster = Scripted::start().await;
+    ended(&cluster.run("certs init").await, 0, "");
+    let read = |file| fs::read_to_string(cluster.path("certs").join(file)).unwrap();
+    let first_ca = read("ca.pem");
+    for (line, code, message, authorities, has_new_keys) in [
+        ("init", 0, "all certificates already exist; nothing changed", 1, false),
+        ("rotate sign", 1, "there is no new CA; start with the 'trust' step", 1, false),
+        ("rotate trust", 0, "continue with the 'sign' step", 2, false),
+        ("rotate trust", 0, "continue with the 'sign' step", 2, false),
+        ("rotate retire", 1, "the old CA is still in use", 2, false),
+        ("rotate sign", 0, "continue with the 'retire' step", 2, true),
+        ("rotate sign", 0, "continue with the 'retire' step", 2, true),
+        ("rotate retire", 0, "Existing connections stay open", 1, false),
+        ("rotate retire", 0, "Existing connections stay open", 1, false),
+    ] {
+        let key = read("replica-1.key");
+        ended(&cluster.run(&format!("certs {line}")).await, code, message);
+        assert_eq!(read("ca.pem").matches("BEGIN CERTIFICATE").count(), authorities, "{line}");
+        assert_eq!(read("replica-1.key") != key, has_new_keys, "{line}");
+    }
+    assert_ne!(read("ca.pem").trim(), first_ca.trim());
+}
+
+#[tokio::test]
+async fn show_fails_as_soon_as_a_certificate_has_expired() {
+    let cluster = Scripted::start().await;
+    ended(&cluster.run("certs init").await, 0, "");
+    printed(&cluster.run("certs show").await, 0, "ca.key is here too");
+    let mut expired = CertificateParams::default();
+    expired.not_before = date_time_ymd(2000, 1, 1);
+    expired.not_after = OffsetDateTime::now_utc() - Duration::MINUTE;
+    let expired = expired.self_signed(&KeyPair::generate().unwrap()).unwrap();
+    fs::write(cluster.path("certs/catalog.pem"), pem::encode(&pem::Pem::new("CERTIFICATE", expired.der().to_vec())))
+        .unwrap();
+    let output = cluster.run("certs show").await;
+    ended(&output, 1, "catalog.pem has expired; replace it with: ");
+    printed(&output, 1, " -1\n");
+}
+
+#[tokio::test]
+async fn a_renewal_replaces_no_key_if_one_is_a_directory() {
+    let cluster = Scripted::start().await;
+    ended(&cluster.run("certs init").await, 0, "");
+    fs::remove_file(cluster.path("certs/replica-3.key")).unwrap();
+    fs::create_dir(cluster.path("certs/replica-3.key")).unwrap();
+    let keys = || ["frontend", "replica-1"].map(|name| fs::read(cluster.path(&format!("certs/{name}.key"))).unwrap());
+    let before = keys();
+    ended(&cluster.run("certs renew").await, 1, "replica-3.key is a directory");
+    assert_eq!(keys(), before);
+}

@@ -1,0 +1,79 @@
+//! The answers on which the deploy and install scripts rely.
+
+use std::fs;
+
+use serde_json::json;
+
+use super::scripted::{Scripted, printed};
+use crate::support::{ended, text};
+
+#[tokio::test]
+async fn a_replica_that_is_down_is_named_and_restarts_first() {
+    let cluster = Scripted::start().await;
+    assert_eq!(text(&cluster.run("deploy silent").await.stderr), "");
+    cluster.replica(3).set_down(true);
+    printed(&cluster.run("deploy order").await, 0, "replica-3\nreplica-1\nreplica-2\ncatalog\nfrontend\n");
+    let warning = format!("warning: replica-3 at {} does not respond", cluster.replica(3).address());
+    ended(&cluster.run("deploy silent").await, 0, &warning);
+}
+
+#[tokio::test]
+async fn a_step_runs_its_command_if_the_quorum_can_spare_the_replica() {
+    let cluster = Scripted::start().await;
+    ended(&cluster.run("deploy step replica-2").await, 0, "");
+    printed(&cluster.run("deploy step replica-2 -- echo restarted").await, 0, "restarted");
+    cluster.replica(2).amend("GET /health", json!({"ready": false}));
+    ended(&cluster.run("deploy step replica-2 -- false").await, 1, "false failed for replica-2");
+}
+
+#[tokio::test]
+async fn a_bundle_replaces_only_an_earlier_one_of_the_same_host() {
+    let cluster = Scripted::start().await;
+    for dir in ["ours", "theirs"] {
+        let output = cluster.run(&format!("setup 192.0.2.1 192.0.2.2 --dir {dir}")).await;
+        printed(&output, 0, "2 hosts tolerate no more failures than 1");
+    }
+    // As if the host's files came from another copy of the bundles, with a later change.
+    fs::create_dir_all(cluster.path("later/certs")).unwrap();
+    for file in ["certs/ca.pem", "certs/replica-1.pem"] {
+        fs::copy(cluster.path("ours/host-1").join(file), cluster.path("later").join(file)).unwrap();
+    }
+    let revisions = fs::read_to_string(cluster.path("ours/host-1/revisions")).unwrap();
+    fs::write(cluster.path("later/revisions"), revisions + "later\n").unwrap();
+    for (bundle, installed, code, reason) in [
+        ("ours/host-1", "missing", 0, ""),
+        ("later", "ours/host-1", 0, ""),
+        ("ours/host-1", "later", 1, "this copy could revive revoked tokens"),
+        ("ours/host-1", "ours/host-2", 1, "belong to a different host or cluster"),
+        ("ours/host-1", "theirs/host-1", 1, "belong to a different host or cluster"),
+        ("ours/host-1", "ours/hosts", 1, "cannot read ours/hosts/certs"),
+    ] {
+        ended(&cluster.run(&format!("deploy check {bundle} {installed}")).await, code, reason);
+    }
+}
+
+#[tokio::test]
+async fn the_firewall_closes_the_internal_ports_of_its_host_and_warns_of_an_open_family() {
+    let cluster = Scripted::start().await;
+    let config = "
+        frontend = { public = '0.0.0.0:80', internal = '0.0.0.0:81', admin = '0.0.0.0:82' }
+        catalog = { service = '192.0.2.1:87' }
+        replica = [
+            { id = 1, service = '192.0.2.1:11', peers = '192.0.2.1:12', admin = '192.0.2.1:13' },
+            { id = 2, service = '192.0.2.2:21', peers = '192.0.2.2:22', admin = '192.0.2.2:23' },
+        ]";
+    fs::write(cluster.path("cluster.toml"), config).unwrap();
+    let output = cluster.run("deploy firewall 2 203.0.113.0/24").await;
+    let rules = r#"iifname "lo" accept
+    ip saddr 203.0.113.0/24 accept
+    ip saddr 192.0.2.1 accept
+    ip saddr 192.0.2.2 accept
+    tcp dport { 21, 22, 23, 81, 82, 87 } drop"#;
+    printed(&output, 0, rules);
+    assert_eq!(text(&output.stderr), "");
+
+    fs::write(cluster.path("cluster.toml"), config.replace("192.0.2.2", "[2001:db8::2]")).unwrap();
+    let output = cluster.run("deploy firewall 2").await;
+    printed(&output, 0, "meta nfproto ipv6 accept");
+    ended(&output, 0, "only some hosts have a known ipv6 address");
+}

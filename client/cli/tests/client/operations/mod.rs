@@ -1,0 +1,11 @@
+//! The operator's commands, in situations that are slow or hard to bring about with a real cluster.
+
+mod certs;
+mod check;
+mod deploy;
+mod log;
+mod members;
+mod offline;
+mod restore;
+mod scripted;
+mod startup;

@@ -1,0 +1,146 @@
+//! When `bazaar restore` stops, and what it has sent by then.
+
+use std::{fs, io::Read as _};
+
+use bazaar_protocol::{
+    ErrorKind,
+    api::restore::{RESTORE_PATH, UPLOAD_PATH},
+};
+use bazaar_runtime::{
+    backup::{Archive, FORMAT, Manifest, Reader},
+    storage::snapshot_dir::SnapshotDir,
+};
+use futures::future::join_all;
+use serde_json::json;
+
+use super::scripted::{CLUSTER, OTHER_CLUSTER, Scripted};
+use crate::support::ended;
+
+/// Writes a backup of [`OTHER_CLUSTER`] to the file `backup`, and returns its id.
+fn write_backup(cluster: &Scripted, cluster_version: u8) -> String {
+    let dir = SnapshotDir { path: cluster.path("state") };
+    fs::create_dir(&dir.path).unwrap();
+    fs::write(dir.path.join("000007.sst"), "orders").unwrap();
+    let manifest = Manifest {
+        format: FORMAT,
+        cluster_id: OTHER_CLUSTER.parse().unwrap(),
+        replica: 1,
+        term: 2,
+        index: 3,
+        orders: 4,
+        events: 5,
+        digest: "ab".into(),
+        is_piped_recovery: false,
+        taken_unix_s: 6,
+        data_format: 1,
+        cluster_version,
+        release: "7.8.9".into(),
+        files: dir.files().unwrap(),
+    };
+    let mut bytes = Vec::new();
+    Archive::new(&manifest, dir).unwrap().read_to_end(&mut bytes).unwrap();
+    fs::write(cluster.path("backup"), &bytes).unwrap();
+    Reader::open(&bytes[..]).unwrap().id().to_owned()
+}
+
+fn with_consent() -> String {
+    format!("restore backup --discard-orders {CLUSTER}")
+}
+
+#[tokio::test]
+async fn an_unsafe_restore_sends_nothing_even_with_consent() {
+    type Case = (u8, fn(&Scripted), i32, &'static str);
+    let cases: [Case; 7] = [
+        (
+            1,
+            |it| it.replicas[1..].iter().for_each(|replica| replica.set_down(true)),
+            3,
+            "needs a majority of the replicas (replica 2: ",
+        ),
+        (
+            1,
+            |it| {
+                let voters = [1, 2, 4].map(|id| json!({"id": id, "service": it.replica(3).address()}));
+                it.replica(1).amend("GET /health", json!({"voters": voters}));
+            },
+            5,
+            "the old cluster could keep trading with the replicas 4,",
+        ),
+        (
+            1,
+            |it| it.replica(3).amend("GET /admin/restore", json!({"id": 2})),
+            1,
+            "the address of replica 3 belongs to replica 2",
+        ),
+        // The other two would be a majority.
+        (1, |it| it.replica(3).reply("GET /admin/restore", [Err(ErrorKind::Forbidden)]), 5, "cannot access replica 3"),
+        (
+            2,
+            |it| it.replica(2).amend("GET /health", json!({"binary_version": 1})),
+            5,
+            "too new for the release of replica 2; install 7.8.9 or later",
+        ),
+        (2, |_| {}, 5, "this cluster has version 1, so the restore would finalize an upgrade"),
+        (
+            2,
+            |it| {
+                it.wipe(1);
+                it.wipe(2);
+                it.replica(1).amend("GET /health", json!({"expected_cluster_id": CLUSTER}));
+                it.replica(3).set_down(true);
+            },
+            5,
+            "a silent replica may have cluster bazaar-00000000000000aa with a lower one",
+        ),
+    ];
+    join_all(cases.map(async |(version, arrange, code, reason)| {
+        let cluster = Scripted::start().await;
+        write_backup(&cluster, version);
+        arrange(&cluster);
+        ended(&cluster.run(&with_consent()).await, code, reason);
+        cluster.assert_unchanged();
+    }))
+    .await;
+}
+
+#[tokio::test]
+async fn a_json_request_for_consent_includes_the_comparison() {
+    let cluster = Scripted::start().await;
+    write_backup(&cluster, 1);
+    let output = cluster.run("restore backup --output json").await;
+    let error: serde_json::Value = serde_json::from_slice(&output.stderr).unwrap();
+    for part in [&format!("add: --discard-orders {CLUSTER}"), "4 orders", "the backup is of ANOTHER cluster"] {
+        assert!(error["error"]["message"].as_str().unwrap().contains(part), "{error}");
+    }
+    assert_eq!(output.status.code(), Some(5));
+    cluster.assert_unchanged();
+}
+
+#[tokio::test]
+async fn no_replica_switches_while_a_running_one_lacks_the_backup() {
+    let cluster = Scripted::start().await;
+    let upload = json!({"upload": {"backup": write_backup(&cluster, 1), "incarnation": 8}});
+    cluster.replica(2).amend("GET /admin/restore", upload.clone());
+    cluster.replica(3).amend("GET /admin/restore", upload);
+    cluster.replica(1).reply(&format!("POST {UPLOAD_PATH}"), [Err(ErrorKind::WrongCluster)]);
+    ended(&cluster.run(&with_consent()).await, 3, "replica 1 does not have the backup (wrong_cluster");
+    assert_eq!(cluster.replicas.each_ref().map(|it| it.posted(UPLOAD_PATH).len()), [1, 0, 0]);
+    assert!(cluster.replicas.iter().all(|it| it.posted(RESTORE_PATH).is_empty()));
+}
+
+#[tokio::test]
+async fn the_others_keep_running_if_the_first_replica_does_not_switch() {
+    let cases = [
+        (ErrorKind::Overloaded, 3, "the restore is not finished: cannot switch replica 3: overloaded", 5),
+        (ErrorKind::Forbidden, 5, "error: cannot switch replica 3: not permitted", 1),
+    ];
+    join_all(cases.map(async |(kind, code, reason, attempts)| {
+        let cluster = Scripted::start().await;
+        let upload = json!({"upload": {"backup": write_backup(&cluster, 1), "incarnation": 8}});
+        cluster.replicas.iter().for_each(|it| it.amend("GET /admin/restore", upload.clone()));
+        cluster.replica(3).reply(&format!("POST {RESTORE_PATH}"), [Err(kind)]);
+        ended(&cluster.run(&with_consent()).await, code, reason);
+        assert_eq!(cluster.replicas.each_ref().map(|it| it.posted(RESTORE_PATH).len()), [0, 0, attempts]);
+    }))
+    .await;
+}
