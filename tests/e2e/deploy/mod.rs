@@ -2,6 +2,7 @@
 //! user.
 
 mod compose;
+mod config_check;
 mod container;
 mod files;
 mod machines;
