@@ -1,13 +1,14 @@
 //! Malformed requests get a 4xx error and execute no trade.
 
 use bazaar_protocol::limits::{BASKET_BODY_BYTES_MAX, BATCH_BODY_BYTES_MAX, TRADE_BODY_BYTES_MAX};
+use bazaar_runtime::security::auth::tokens::hash;
 use bazaar_test_support::wait::WAIT_MAX;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
 };
 
-use crate::fakes::{BAD_KEY, BAD_NAME, BAD_QUANTITY, Bazaar, NO_PATH, NOT_A_NUMBER, bazaar, send};
+use crate::fakes::{BAD_KEY, BAD_NAME, BAD_QUANTITY, Bazaar, NO_PATH, NOT_A_NUMBER, bazaar, bazaar_with, send};
 
 fn with_quantity(quantity: &str) -> Vec<u8> {
     format!(r#"{{"name":"GameStart","type":"buy","quantity":{quantity}}}"#).into_bytes()
@@ -94,6 +95,37 @@ async fn a_malformed_key_is_400() {
 }
 
 #[tokio::test]
+async fn an_ambiguous_stock_change_or_return_is_400_and_is_not_sent() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("tokens.toml");
+    let token = format!("[[token]]\nname = 'all'\nhash = '{}'\nscopes = ['trade', 'manage']", hash("all"));
+    std::fs::write(&file, token).unwrap();
+    let bazaar = bazaar_with(&format!("[auth]\ntokens = '{}'", file.display())).await;
+    let post = |path, body: &'static str| {
+        bazaar.post_to(path).bearer_auth("all").header("content-type", "application/json").body(body)
+    };
+    for (path, body, reason) in [
+        ("/admin/stocks", r#"{"action":"restock","name":"A","quantity":1,"on_hand":1}"#, "only the action 'set' takes"),
+        ("/admin/stocks", r#"{"action":"remove","name":"A","open":false}"#, "only the action 'set' takes"),
+        ("/admin/stocks", r#"{"action":"set","name":"A","quantity":1,"on_hand":2}"#, "on_hand or quantity, not both"),
+        ("/admin/stocks", r#"{"action":"list","name":"A","price":1}"#, "'list' needs price and quantity"),
+        ("/admin/stocks", r#"{"action":"list","name":"A","price":1,"quantity":1,"version":1}"#, "accepts no version"),
+        ("/baskets/1/returns", r#"{"lines":[{"index":3,"quantity":1},{"index":3,"quantity":1}]}"#, "3 appears twice"),
+    ] {
+        send(post(path, body)).await.assert_invalid(reason);
+    }
+    let batch = || post("/admin/stocks/batch", r#"{"changes":[{"action":"restock","name":"BoarCo","quantity":1}]}"#);
+    send(batch().header("idempotency-key", "k")).await.assert_invalid("a batch cannot have Idempotency-Key");
+    for request in [
+        batch().header("x-cluster-id", "two words"),
+        batch().header("x-cluster-id", "bazaar-1").header("x-cluster-id", "other"),
+    ] {
+        send(request).await.assert_invalid("X-Cluster-Id: expected a single value");
+    }
+    assert_eq!(bazaar.shared.world().operations, []);
+}
+
+#[tokio::test]
 async fn other_media_types_and_encodings_are_415() {
     let bazaar = bazaar().await;
     let body = r#"{"name":"GameStart","type":"buy","quantity":1}"#;
@@ -144,6 +176,7 @@ async fn unknown_paths_and_methods_are_4xx() {
         ("/stocks/%FF", "invalid path"),
         (&format!("/stocks/{long}"), BAD_NAME),
         ("/lookup?stock=%FF", BAD_NAME),
+        (&format!("/stocks?prefix={}", &long[..65]), "prefix: expected at most 64 characters"),
         ("/orders?order_no=", "invalid order number ''"),
         ("/orders?after=1&after=2", "duplicate field `after`"),
     ] {

@@ -5,6 +5,7 @@ mod baskets;
 mod description;
 mod fairness;
 mod fakes;
+mod flags;
 mod internal;
 mod legacy_forms;
 mod orders;

@@ -120,6 +120,9 @@ async fn stale_lookups_bypass_the_cache_and_are_marked() {
     assert_eq!((current.status, current.header("x-cache"), current.header("x-consistency")), (200, "bypass", ""));
     let stale = bazaar.get("/stocks/GameStart?consistency=stale").await;
     assert_eq!((stale.status, stale.header("x-consistency"), stale.text.as_str()), (200, "stale", GAME_START));
+    let missing = bazaar.get("/stocks/Nobody?consistency=stale").await;
+    missing.assert_error(404, "stock_not_found", "stock not found");
+    assert_eq!(missing.header("x-consistency"), "stale");
     let other = bazaar.get("/stocks/GameStart?consistency=strong").await;
     other.assert_invalid("consistency: expected 'stale', got 'strong'");
 }
@@ -179,6 +182,18 @@ async fn the_list_of_stocks_comes_from_the_catalog() {
     assert_eq!(response.status, 200);
     assert_eq!(response.json()["data"][0]["name"], "BoarCo");
     assert_eq!(response.header("x-log-index"), "5", "the list has the log index at which it was current");
+}
+
+/// The leader's list would look complete.
+#[tokio::test]
+async fn the_leader_does_not_stand_in_for_the_catalog_with_a_list_that_lacks_stocks() {
+    let bazaar = bazaar().await;
+    bazaar.shared.world().catalog_is_current = false;
+    assert_eq!(bazaar.get("/stocks?limit=5").await.status, 200);
+    bazaar.get("/stocks?limit=5&removed=true").await.assert_error(503, "no_leader", "the catalog has no lease");
+    // In a new cluster, the catalog has yet to list the initial stocks.
+    bazaar.shared.world().stocks.clear();
+    bazaar.get("/stocks").await.assert_error(503, "no_leader", "the catalog has no lease");
 }
 
 #[tokio::test]

@@ -265,6 +265,24 @@ fn catch_up_pages(bazaar: &Bazaar) -> usize {
 }
 
 #[tokio::test]
+async fn a_stream_waits_for_an_order_that_the_leader_leaves_out_instead_of_skipping_it() {
+    let bazaar = bazaar().await;
+    trade(&bazaar, 3).await;
+    let second = bazaar.shared.world().orders.remove(1);
+    // The fake finds its end by counting its orders.
+    bazaar.shared.world().orders.push(bazaar_shop::Order { number: 4, ..second.clone() });
+    let mut follower = Follower::open(&bazaar, "?after=0").await;
+    let is_page = |query: &&Query| matches!(query, Query::Orders(_));
+    bazaar.until("a second attempt", |world| world.queries.iter().filter(is_page).count() >= 2).await;
+    {
+        let mut world = bazaar.shared.world();
+        world.orders.pop();
+        world.orders.insert(1, second);
+    }
+    assert_eq!(follower.numbers(3).await, [1, 2, 3]);
+}
+
+#[tokio::test]
 async fn a_client_that_is_many_pages_behind_gets_everything_in_order() {
     for way in WAYS {
         let bazaar = bazaar().await;
