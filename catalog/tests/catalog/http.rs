@@ -16,7 +16,7 @@ use bazaar_runtime::{
     process::start::Replaced,
     security::{auth::tokens::hash, tls::Identity},
 };
-use bazaar_shop::{StockName, order::Decision};
+use bazaar_shop::{Cents, Outcome, Rejection, Stock, StockChange, StockName, order::Decision};
 use bazaar_test_support::{
     certificates,
     wait::{POLL_INTERVAL, WAIT_MAX},
@@ -535,5 +535,45 @@ async fn no_kind_of_lookup_returns_the_old_value_of_a_confirmed_announcement() {
     let Some((CatalogToFrontend::Awaited(readings), _)) = link.receive().await else { panic!("no new value") };
     let [(wait, reading)] = &readings[..] else { panic!("{readings:?}") };
     assert_eq!((wait.entry, reading.serving, reading.value.unwrap().on_hand), (entry, Serving::Yes, 70));
+    catalog.stop().await;
+}
+
+#[tokio::test]
+async fn the_first_start_retries_after_an_error_and_a_used_key_but_not_after_a_rejection() {
+    let cluster = Cluster::start().await;
+    let rejected = Decision::Fresh(Outcome::Rejected(Rejection::TooManyStocks));
+    let decided = Submitted { log_index: 0, decisions: vec![rejected, Decision::KeyReused] };
+    cluster.leader.responses.lock().extend([Err(ApiError::no_space()), Ok(decided)]);
+    let directory = tempfile::tempdir().unwrap();
+    let catalog = cluster.catalog(directory.path()).await;
+    catalog.until_listed().await;
+    assert_eq!(*cluster.leader.listed.lock(), [["BoarCo".parse::<StockName>().unwrap()]]);
+    catalog.stop().await;
+}
+
+#[tokio::test]
+async fn a_change_that_does_not_follow_the_copy_is_not_applied_and_the_inventory_is_requested() {
+    let cluster = Cluster::start().await;
+    let directory = tempfile::tempdir().unwrap();
+    let catalog = cluster.catalog(directory.path()).await;
+    catalog.until_listed().await;
+    let stock = Stock { version: 3, ..Stock::new("BoarCo".parse().unwrap(), Cents::new(850).unwrap(), 1) };
+    let changes = vec![StockChange { previous_version: Some(2), stock }];
+    let reply = cluster.leader.send(&PublishBatch { previous: 1, through: 2, changes }).await.unwrap();
+    assert_eq!((reply.needs_inventory, reply.applied, reply.exposed), (true, 1, 1));
+    assert_eq!(quantity(&catalog, "/stocks/BoarCo").await, 10);
+    catalog.stop().await;
+}
+
+#[tokio::test]
+async fn an_empty_copy_does_not_report_stocks_as_missing_even_to_a_stale_lookup() {
+    let cluster = Cluster::start().await;
+    // Without a lease, the catalog does not list its initial stocks.
+    cluster.leader.grants.store(false, Ordering::SeqCst);
+    let directory = tempfile::tempdir().unwrap();
+    let catalog = cluster.catalog(directory.path()).await;
+    for path in ["/stocks/BoarCo?consistency=stale", "/stocks?consistency=stale"] {
+        expect_error(catalog.get(path).await, 503, "catalog_unavailable", "the catalog has no stocks yet").await;
+    }
     catalog.stop().await;
 }
