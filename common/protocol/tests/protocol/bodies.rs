@@ -55,3 +55,11 @@ fn the_result_of_a_key_keeps_its_variant_when_it_gains_the_fields_of_another() {
         }
     }
 }
+
+#[test]
+fn the_result_of_a_key_with_an_unknown_type_is_an_error_even_if_it_has_the_fields_of_an_order() {
+    let mut later = order_example();
+    later["type"] = json!("swap");
+    let error = serde_json::from_str::<KeyOutcome>(&later.to_string()).unwrap_err().to_string();
+    assert!(error.contains("unknown result type 'swap'; upgrade this client"), "{error}");
+}

@@ -347,3 +347,22 @@ fn an_error_in_a_later_toml_table_has_its_line_and_column() {
     );
     assert_fails(parse_stocks(&format!("```toml\n{first}```")), "line 1, column ");
 }
+
+#[test]
+fn the_first_start_does_not_open_a_stock_that_its_file_closes() {
+    let file = "name,price,quantity,is_open\nA,1,1,true\nB,1,1,false";
+    assert_eq!(import_stocks(file, &[]).unwrap().stocks.len(), 2);
+    assert_fails(parse_stocks(file), "line 3: B cannot start closed");
+}
+
+#[test]
+fn a_field_of_a_toml_file_cannot_be_renamed() {
+    let file = "[[stock]]\nname = 'A'\nprice = 1\nquantity = 1";
+    assert_fails(import_stocks(file, &[("price".into(), "quantity".into())]), "--column can only ignore a field");
+}
+
+#[test]
+fn names_that_a_spreadsheet_has_rounded_to_the_same_number_are_explained() {
+    let file = "name,price,quantity\n4.00638E+12,1,1\n4.00638E+12,2,2";
+    assert_fails(import_stocks(file, &[]), "is already on line 2, and looks like a number that a spreadsheet has");
+}

@@ -183,6 +183,11 @@ fn errors_in_the_configuration_name_the_line_the_setting_and_the_value() {
         ("[frontend]\nidle_timeout_ms = 0", "frontend.idle_timeout_ms: expected 1000 to 86400000, got 0"),
         ("[raft]\nsnapshot_every_entries = 0", "raft.snapshot_every_entries: expected at least 1, got 0"),
         (REPLICA, "replica.id: duplicate id 1"),
+        (&REPLICA.replace("id = 1", "id = 0"), "replica.id: expected at least 1, got 0"),
+        (
+            "[tls]\nca = 'a'\ncertificate = 'b'\nkey = 'c'\npublic_key = 'd'",
+            "tls: set both public_certificate and public_key, or neither",
+        ),
         (
             "[catalog]\nservice = \"127.0.0.1:2\"",
             "catalog.service and peers of replica 1 have the same address 127.0.0.1:2",

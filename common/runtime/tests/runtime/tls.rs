@@ -47,10 +47,14 @@ impl Directory {
     }
 
     fn sign_until(&self, year: i32, file: &str, names: &[&str]) -> (String, String) {
+        self.sign_between([2_000, year], file, names)
+    }
+
+    fn sign_between(&self, years: [i32; 2], file: &str, names: &[&str]) -> (String, String) {
         let key = KeyPair::generate().unwrap();
         let mut params =
             CertificateParams::new(names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>()).unwrap();
-        params.not_after = rcgen::date_time_ymd(year, 1, 1);
+        [params.not_before, params.not_after] = years.map(|year| rcgen::date_time_ymd(year, 1, 1));
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         let pair = (self.file(&format!("{file}.pem")), self.file(&format!("{file}.key")));
         fs::write(&pair.0, params.signed_by(&key, &self.issuer).unwrap().pem()).unwrap();
@@ -298,6 +302,58 @@ async fn a_reload_replaces_no_working_certificate_with_an_expired_or_foreign_one
         }
         served.tls.reload();
         assert!(get_path(&connector, &served, "/look").await.is_ok(), "{foreign:?}");
+    }
+}
+
+/// Whether a client of `connector` completes a handshake with the public listener as `host`.
+async fn accepts(connector: &Connector, tls: &Tls, host: &str) -> bool {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+    let listener = tls.public(listener);
+    let accepting = async { listener.acceptor().unwrap().accept(listener.accept().await.unwrap().0, TIMEOUT).await };
+    tokio::join!(accepting, connector.to_host(stream, host)).1.is_ok()
+}
+
+/// The warnings are shared by all tests of a process.
+fn warns(file: &str, reason: &str) -> bool {
+    bazaar_runtime::telemetry::warnings::all().iter().any(|text| text.contains(file) && text.contains(reason))
+}
+
+#[tokio::test]
+async fn a_public_certificate_is_replaced_only_by_one_that_is_valid_now() {
+    // The cluster does not trust the CA of the public certificate.
+    let [directory, public] = [Directory::new(), Directory::new()];
+    directory.sign("frontend", &["frontend.bazaar.internal"]);
+    let (file, key) = public.sign_until(2_001, "shop", &["shop.example"]);
+    let config = TlsConfig { public_certificate: Some(file.clone()), public_key: Some(key), ..directory.config() };
+    let tls = Tls::load(Some(&config), Identity::Frontend).unwrap();
+    let client = public.connector(None);
+    assert!(warns(&file, "has expired") && !accepts(&client, &tls, "shop.example").await);
+
+    public.sign("shop", &["shop.example"]);
+    tls.reload();
+    assert!(!warns(&file, "has expired") && accepts(&client, &tls, "shop.example").await);
+    for (years, reason) in [([2_000, 2_001], "it has expired"), ([2_999, 3_000], "it is not valid yet")] {
+        public.sign_between(years, "shop", &["shop.example"]);
+        tls.reload();
+        assert!(warns(&file, reason) && accepts(&client, &tls, "shop.example").await, "{reason}");
+    }
+}
+
+#[tokio::test]
+async fn a_ca_that_is_added_to_the_file_is_trusted_after_a_reload() {
+    let [directory, next] = [Directory::new(), Directory::new()];
+    directory.sign_catalog();
+    let served = served(&directory).await;
+    let [old, new] = [&directory, &next]
+        .map(|signer| directory.connector(Some(signer.sign("operator", &["operator.bazaar.internal"]))));
+    let error = CallError::from(get_path(&new, &served, "/look").await.unwrap_err());
+    assert!(matches!(error, CallError::Untrusted(_)), "{error:?}");
+    let both = [&directory, &next].map(|signer| fs::read(signer.file("ca.pem")).unwrap());
+    fs::write(directory.file("ca.pem"), both.concat()).unwrap();
+    served.tls.reload();
+    for connector in [old, new] {
+        assert_eq!(get_path(&connector, &served, "/look").await.unwrap().0, 200);
     }
 }
 
