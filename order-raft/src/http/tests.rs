@@ -276,6 +276,39 @@ async fn a_repair_gets_no_state_of_another_cluster_and_none_that_ends_before_its
     assert_eq!(ask(CLUSTER, applied).send().await.unwrap().status(), 200);
 }
 
+#[tokio::test]
+async fn a_repair_gets_no_state_that_would_fill_its_disk() {
+    let cluster = Cluster::start(0).await;
+    // The state exceeds the limit only once it is on disk, as it is for the second request.
+    let bytes_max = cluster.state.file_bytes().unwrap();
+    cluster.write((0..100).map(buy).collect()).await;
+    let request = StateRequest { cluster_id: CLUSTER.parse().unwrap(), through: 0, bytes_max };
+    for _ in 0..2 {
+        let ask = Caller::new().post(url(&cluster, replacement::STATE_PATH)).json(&request);
+        refused(ask, ErrorKind::Overloaded, "its state is 1 MB; free up disk space").await;
+    }
+}
+
+#[tokio::test]
+async fn a_repeated_trade_gets_its_first_response_and_is_marked_as_a_replay() {
+    let cluster = Cluster::start(0).await;
+    cluster.release(u64::MAX);
+    for (name, status, reason) in [("A", 200, "\"transaction_number\":1"), ("B", 404, "stock_not_found")] {
+        for is_replay in [false, true] {
+            let request = Caller::new().post(url(&cluster, "/orders")).header(headers::IDEMPOTENCY_KEY, name);
+            let response = request.json(&json!({"name": name, "type": "buy", "quantity": 1})).send().await.unwrap();
+            let is_marked = response.headers().contains_key(headers::IDEMPOTENCY_REPLAYED);
+            assert_eq!((response.status().as_u16(), is_marked), (status, is_replay));
+            let text = response.text().await.unwrap();
+            assert!(text.contains(reason), "{text}");
+        }
+    }
+    let keyless =
+        Caller::new().post(url(&cluster, "/orders")).json(&json!({"name": "A", "type": "buy", "quantity": 1}));
+    refused(keyless, ErrorKind::InvalidRequest, "send an Idempotency-Key header").await;
+    assert_eq!(cluster.state.totals().orders, 1);
+}
+
 /// Another request could replace the recorded switch, or the upload that it needs.
 #[tokio::test]
 async fn a_replica_that_has_agreed_to_a_switch_takes_no_other_until_it_restarts() {

@@ -253,3 +253,35 @@ async fn entries_beyond_the_limit_of_announcements_wait_for_their_publication() 
     in_time(cluster.node.gate.pass(last)).await.unwrap();
     assert!(catalog.append(vec![buy("next")]).await.is_some());
 }
+
+#[tokio::test]
+async fn a_catalog_whose_copy_does_not_fit_a_change_gets_the_inventory_before_anything_is_released() {
+    let cluster = Cluster::start(0).await;
+    let position = cluster.state.applied_index();
+    let mut catalog = FakeCatalog::connect(&cluster, 1, position).await.unwrap();
+    let index = cluster.write(vec![buy(1)]).await.log_index;
+    assert_eq!(catalog.next_batch().await.through, index);
+    let checksum = cluster.state.checksum_at(position).unwrap();
+    let reply = PublishReply { applied: position, exposed: position, checksum, needs_inventory: true };
+    catalog.link.send(&CatalogToReplica::Published { reply, waited_for_frontends: Duration::ZERO }, None);
+    let inventory = loop {
+        match catalog.receive().await {
+            ReplicaToCatalog::Inventory(inventory) => break inventory,
+            ReplicaToCatalog::Announce(_) => {}
+            other => panic!("{other:?}"),
+        }
+    };
+    assert_eq!((inventory.index, inventory.stocks[0].on_hand), (index, 999_999));
+    assert_eq!(cluster.node.gate.released(), position);
+    catalog.confirm(index);
+    wait_until("the entry is released", || cluster.node.gate.released() == index).await;
+}
+
+#[tokio::test]
+async fn a_reply_to_no_batch_closes_the_link() {
+    let cluster = Cluster::start(0).await;
+    let position = cluster.state.applied_index();
+    let mut catalog = FakeCatalog::connect(&cluster, 1, position).await.unwrap();
+    catalog.confirm(position);
+    assert_eq!(in_time(catalog.link.receive()).await.map(|(message, _)| message), None);
+}

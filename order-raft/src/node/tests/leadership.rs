@@ -2,10 +2,12 @@
 
 use bazaar_protocol::status::events::{EventDetails, TransferCause};
 use bazaar_runtime::{
+    CallError,
     link::Dialer,
     security::tls::{self, Connector},
 };
 use openraft::EntryPayload;
+use serde_json::{Value, json};
 use tokio::{
     io::{AsyncReadExt, copy},
     net::TcpStream,
@@ -62,6 +64,18 @@ async fn a_stopping_leader_tries_a_second_successor_if_the_first_has_just_gone_s
     assert_eq!(failures.len(), 2, "{failures:?}");
     assert!(failures[0].starts_with("replica 2 ") && failures[0].ends_with("is not responding"), "{failures:?}");
     assert!(failures[1].starts_with("replica 1 "), "{failures:?}");
+}
+
+/// The response to the first request may have been lost.
+#[tokio::test]
+async fn a_transfer_that_is_repeated_at_the_former_leader_succeeds() {
+    let cluster = Cluster::start(0).await;
+    let _leader = cluster.follow("unused:1").await;
+    let url = format!("http://{}/admin/transfer", cluster.config.replica(LEADER).unwrap().admin);
+    let transfer = async |to: ReplicaId| Caller::new().post_json::<Value>(&url, &json!({"to": to}), WAIT_MAX).await;
+    assert_eq!(transfer(1).await.unwrap(), json!({"data": {"to": 1}}));
+    let other = transfer(LEADER).await;
+    assert!(matches!(&other, Err(CallError::Api(error)) if error.kind == ErrorKind::NotLeader), "{other:?}");
 }
 
 /// Proxies one connection to `target`, and passes only the first `bytes` in that direction. Returns its address.

@@ -138,6 +138,9 @@ async fn a_replica_stops_only_when_its_orders_differ_from_those_of_a_majority() 
     diverge(&voters[1]).await;
     diverge(&voters[2]).await;
     assert_eq!(cluster.state.fault(), None, "two of four voters are no majority");
+    let problems = format!("{:?}", cluster.replica.health().problems);
+    let is_reported = |id| problems.contains(&format!("replicas {LEADER} and {id} have different orders"));
+    assert_eq!([1, 2, 3].map(is_reported), [false, true, true], "{problems}");
 
     diverge(&voters[0]).await;
     let text = "its orders differ from the majority's (replicas 1, 2, 3); it has 0 orders";

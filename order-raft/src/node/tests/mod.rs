@@ -8,6 +8,7 @@ mod admission;
 mod catalog;
 mod leadership;
 mod limits;
+mod log_purge;
 mod membership;
 mod quorum;
 mod release;
@@ -195,6 +196,10 @@ impl Cluster {
     }
 
     async fn start_with_version(followers: u64, version: ClusterVersion) -> Self {
+        Self::start_with(followers, version, |_| {}).await
+    }
+
+    async fn start_with(followers: u64, version: ClusterVersion, configure: fn(&mut ClusterConfig)) -> Self {
         // Under `cargo test`, all tests share one process's open file limit, often only 1,024.
         bazaar_runtime::process::open_files::raise_limit(0).unwrap();
         let [service, peers, admin] = [listen().await, listen().await, listen().await];
@@ -212,6 +217,7 @@ impl Cluster {
         // The leader keeps its leadership however slow the machine is.
         config.raft.election_timeout_ms = HOUR_MS;
         config.raft.leader_silence_ms = HOUR_MS;
+        configure(&mut config);
         let config = Arc::new(config);
         let empty = open_for_tasks();
         let start_follower = |(id, listener)| Follower::start(RaftId::initial(id), listener, &config, &empty);

@@ -1,14 +1,20 @@
-//! A cluster of the first version rejects unsafe counts and confirmations, although its log would accept them.
+//! A cluster of the first version rejects unsafe counts and confirmations, although its log would accept them. Finalizing
+//! the upgrade ends that version.
 
+use bazaar_protocol::{
+    api::{Finalized, RELEASE_TOO_OLD},
+    internal::{CatalogHello, ClientHello, Protocol},
+};
+use bazaar_runtime::{link::Hello, security::tls::Identity as Process};
 use bazaar_shop::{
     Outcome, Rejection,
     operation::{Actor, BasketAction, BasketRequest, NewBasket, QuantityChange, Update},
     order::Decision::{self, Fresh, Replayed},
-    version::FIRST,
+    version::{FIRST, NEWEST},
 };
 
-use super::*;
-use crate::state_machine::tests::key;
+use super::{quorum::busy, *};
+use crate::{raft::log_store::test_entries::blank, state_machine::tests::key};
 
 async fn submit(cluster: &Cluster, operations: Vec<Operation>) -> Vec<Decision> {
     cluster.release(u64::MAX);
@@ -61,4 +67,82 @@ async fn a_changed_hold_is_not_confirmed_without_its_version() {
     let outcomes = Vec::from_iter(decisions.iter().filter_map(Decision::outcome));
     assert_eq!(outcomes, [Outcome::Basket { id: 1 }, Outcome::Rejected(Rejection::BasketChanged)]);
     assert_eq!(cluster.state.totals().orders, 1);
+}
+
+/// Returns once the leader knows that its two followers run the new release.
+async fn ready_to_finalize() -> Cluster {
+    let cluster = Cluster::start_with_version(2, FIRST).await;
+    let view = &cluster.node.view;
+    wait_until("the followers have reported", || view.others().all(|id| view.peers.get(id).status().is_some())).await;
+    cluster
+}
+
+/// Asks for a link as a process of the first release. Returns the status and the body of the response.
+async fn greet_as_first_release<P: Protocol>(cluster: &Cluster, from: Process, details: P) -> (u16, String) {
+    let hello = Hello { from, to: Process::Replica(LEADER), cluster: None, binary_version: FIRST, details };
+    let url = format!("http://{}{}", cluster.config.replica(LEADER).unwrap().service, P::PATH);
+    let request = Caller::new().http().get(url).header("connection", "upgrade").header("upgrade", "bazaar-link/16");
+    let response =
+        in_time(request.header("bazaar-hello", serde_json::to_string(&hello).unwrap()).send()).await.unwrap();
+    (response.status().as_u16(), response.text().await.unwrap())
+}
+
+#[tokio::test]
+async fn finalizing_raises_the_version_once_and_locks_out_the_first_release() {
+    let cluster = ready_to_finalize().await;
+    let finalize = async || in_time(cluster.replica.members.finalize()).await;
+    let frontend = || greet_as_first_release(&cluster, Process::Frontend, ClientHello { wants_status: false });
+    let catalog = || greet_as_first_release(&cluster, Process::Catalog, CatalogHello { incarnation: 1 });
+    assert_eq!(catalog().await.0, 101);
+
+    let applied = cluster.state.applied_index();
+    for changed in [true, false] {
+        assert_eq!(finalize().await, Ok(Finalized { cluster_version: NEWEST, changed }));
+        assert_eq!((cluster.state.applied_index(), cluster.state.cluster_version()), (applied + 1, NEWEST));
+    }
+    for (status, body) in [frontend().await, catalog().await] {
+        assert!(status == 400 && body.contains(&format!("{RELEASE_TOO_OLD} {NEWEST}; upgrade it")), "{status} {body}");
+    }
+}
+
+#[tokio::test]
+async fn a_finalizing_that_is_not_committed_in_time_says_that_it_may_still_happen_and_does() {
+    let cluster = ready_to_finalize().await;
+    let members = &cluster.replica.members;
+    cluster.followers.iter().for_each(|follower| follower.respond_to(RespondsTo::Heartbeats));
+    let before = cluster.replica.log.bounds().last;
+    let second = async {
+        wait_until("the entry is appended", || cluster.replica.log.bounds().last > before).await;
+        members.finalize().await
+    };
+    let (first, second) = tokio::join!(in_time(members.finalize()), second);
+    let error = first.unwrap_err();
+    assert!(error.kind == ErrorKind::NoQuorum && error.message.contains("may still happen"), "{error}");
+    // On a slow machine, the leader may have noticed the lost quorum first.
+    let error = second.unwrap_err();
+    let is_busy = error == busy("another membership change is in progress; try again when it is done");
+    assert!(is_busy || error.kind == ErrorKind::NoQuorum, "{error}");
+    assert_eq!(cluster.state.cluster_version(), FIRST);
+
+    cluster.followers.iter().for_each(|follower| follower.respond_to(RespondsTo::All));
+    wait_until("the version is raised", || cluster.state.cluster_version() == NEWEST).await;
+}
+
+#[tokio::test]
+async fn a_finalizing_that_the_next_leader_overwrites_is_not_reported_as_done() {
+    let cluster = ready_to_finalize().await;
+    let Replica { members, log, view, .. } = &*cluster.replica;
+    cluster.followers.iter().for_each(|follower| follower.respond_to(RespondsTo::Heartbeats));
+    let before = log.bounds().last.unwrap();
+    let depose = async {
+        wait_until("the entry is appended", || log.bounds().last > Some(before)).await;
+        let term = view.status().term + 1;
+        let vote = Vote::new_committed(term, RaftId::initial(1));
+        let entries = vec![blank(term, before.index + 1)];
+        let request = AppendEntriesRequest { vote, prev_log_id: Some(before), entries, leader_commit: None };
+        in_time(view.raft.append_entries(request)).await.unwrap().unwrap();
+    };
+    let error = tokio::join!(in_time(members.finalize()), depose).0.unwrap_err();
+    assert!(error.message.contains("leader change"), "{error}");
+    assert_eq!(cluster.state.cluster_version(), FIRST);
 }

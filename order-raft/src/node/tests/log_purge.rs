@@ -1,0 +1,47 @@
+//! When a replica purges its log, and when it refuses to.
+
+use super::*;
+use crate::{raft::fault::Fault, state_machine::tests::bulky_trades};
+
+#[tokio::test]
+async fn a_log_over_its_size_limit_loses_its_older_half_although_a_follower_hangs() {
+    let limit = |config: &mut ClusterConfig| config.raft.log_bytes_max = 1;
+    let cluster = Cluster::start_with(2, bazaar_shop::version::NEWEST, limit).await;
+    let Replica { log, purger, .. } = &*cluster.replica;
+    cluster.followers[0].respond_to(RespondsTo::Nothing);
+    // Only entries that have left memory count.
+    let command = Command::new(bulky_trades());
+    while log.file_bytes().unwrap() == 0 {
+        cluster.write_command(&command).await;
+    }
+    // More entries than the follower has stored, so that the older half reaches beyond its position.
+    cluster.write_entries(20).await;
+    purger.start_snapshot().await.unwrap();
+    let last = cluster.state.applied_index();
+    wait_until("the older half is purged", || log.bounds().purged.is_some_and(|id| id.index >= last / 2)).await;
+    assert!(log.bounds().first.is_some_and(|first| first < last), "{:?}", log.bounds());
+    assert_eq!(order_numbers(&cluster.write(vec![buy("later")]).await.decisions).len(), 1);
+}
+
+#[tokio::test]
+async fn the_log_is_not_compacted_while_snapshots_fail_or_the_state_is_corrupt() {
+    let cluster = Cluster::start(0).await;
+    let Replica { log, purger, data, state, .. } = &*cluster.replica;
+    let refusal = async || {
+        let before = log.bounds();
+        let error = in_time(purger.compact_log()).await.unwrap_err();
+        assert_eq!((error.kind, log.bounds()), (ErrorKind::Internal, before), "{error}");
+        error.message
+    };
+    let obstacle = data.join("snapshots/draft");
+    std::fs::write(&obstacle, "").unwrap();
+    let message = refusal().await;
+    assert_eq!(message, format!("cannot compact the log: {}", state.snapshot_problem().unwrap()));
+    std::fs::remove_file(&obstacle).unwrap();
+    wait_until("the snapshot succeeds", || state.snapshot_problem().is_none()).await;
+    assert_eq!(in_time(purger.compact_log()).await, Ok(state.applied_index()));
+
+    cluster.write(vec![buy(1)]).await;
+    state.note_old_corruption(Fault::corrupt("a bad block"));
+    assert_eq!(refusal().await, "cannot compact the log: the state is corrupt, and its repair needs the log");
+}
