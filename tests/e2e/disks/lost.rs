@@ -8,6 +8,7 @@ use bazaar_harness::{
 };
 use bazaar_protocol::ErrorKind;
 use bazaar_runtime::storage::data_dir::DataDir;
+use serde_json::{Value, json};
 
 use super::{SMALL_SNAPSHOTS, check_the_rest, purged, refusal, repaired, trade};
 
@@ -53,17 +54,23 @@ async fn an_identity_that_is_lost_or_contradicts_the_log_needs_a_repair() -> Res
     let mut cluster = Cluster::start().await?;
     let records = trade(&cluster, "20").await?;
     let file = cluster.data(Name::Replica(2)).join("identity.json");
-    let quoted_id = format!("\"{}\"", cluster.created_id());
-    let changes = [Some(("\"replica_id\": 2", "\"replica_id\": 3")), Some((quoted_id.as_str(), "null")), None];
-    for (number, change) in (1..).zip(changes) {
+    let changes =
+        [Some(("incarnation", json!(7))), Some(("replica_id", json!(3))), Some(("cluster_id", Value::Null)), None];
+    for change in changes {
         cluster.kill(Name::Replica(2));
         match change {
-            Some((from, to)) => fs::write(&file, fs::read_to_string(&file)?.replace(from, to))?,
+            Some((field, value)) => {
+                let mut identity: Value = serde_json::from_slice(&fs::read(&file)?)?;
+                identity[field] = value;
+                fs::write(&file, identity.to_string())?;
+            }
             None => fs::remove_file(&file)?,
         }
         cluster.launch(Name::Replica(2))?;
-        let reason = repaired(&cluster, 2, number).await?;
+        let reason = repaired(&cluster, 2, 1).await?;
         ensure!(reason.contains("identity.json"), "{reason}");
+        // A replica repairs itself only three times, unless the operator removes the old files.
+        fs::remove_dir_all(file.with_file_name("corrupt-1"))?;
     }
     cluster.check(Some(&records)).await.map(drop)
 }
