@@ -143,6 +143,6 @@ async fn a_finalizing_that_the_next_leader_overwrites_is_not_reported_as_done() 
         in_time(view.raft.append_entries(request)).await.unwrap().unwrap();
     };
     let error = tokio::join!(in_time(members.finalize()), depose).0.unwrap_err();
-    assert!(error.message.contains("leader change"), "{error}");
+    assert!(error.kind == ErrorKind::NoQuorum && error.message.contains("the leader changed"), "{error}");
     assert_eq!(cluster.state.cluster_version(), FIRST);
 }
