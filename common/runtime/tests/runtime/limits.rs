@@ -149,6 +149,17 @@ async fn large_requests_are_rejected() {
     }
 }
 
+/// A body makes hyper's buffer grow beyond its limit for a header.
+#[tokio::test]
+async fn a_large_header_is_rejected_after_a_body_on_the_same_connection() {
+    let listening = listening(HttpLimits::default()).await;
+    let (body, long) = ("x".repeat(16_000), "x".repeat(16_500));
+    let first = format!("POST /take HTTP/1.1\r\nhost: x\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+    let second = format!("GET /routed HTTP/1.1\r\nhost: x\r\nconnection: close\r\nx-long: {long}\r\n\r\n");
+    let response = until_closed(&listening, (first + &second).as_bytes()).await;
+    assert_eq!(statuses(&response), [413, 431], "{response}");
+}
+
 #[tokio::test]
 async fn a_client_can_send_a_rejected_body_completely_and_reuse_the_connection() {
     let listening = listening(HttpLimits::default()).await;
