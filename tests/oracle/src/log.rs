@@ -30,15 +30,20 @@ impl CommittedLog {
         let new = health.committed.unwrap_or(0).saturating_sub(after).min(1_000);
         if new > 0 {
             let entries: Vec<EntryView> = get(client, format!("{admin}/admin/log?after={after}&limit={new}")).await?;
-            let mut log = self.0.lock();
-            for entry in entries {
-                // A replica that has purged some of the requested entries sends later ones, which may be uncommitted.
-                if entry.index == log.len() as u64 + 1 && entry.index <= after + new {
-                    log.push(entry);
-                }
-            }
+            // A replica that has purged some of the requested entries sends later ones, which may be uncommitted.
+            self.extend(entries.into_iter().filter(|entry| entry.index <= after + new));
         }
         Some(health)
+    }
+
+    /// Adds those entries that continue the copy without a gap.
+    pub fn extend(&self, entries: impl IntoIterator<Item = EntryView>) {
+        let mut log = self.0.lock();
+        for entry in entries {
+            if entry.index == log.len() as u64 + 1 {
+                log.push(entry);
+            }
+        }
     }
 
     pub fn last_index(&self) -> u64 {

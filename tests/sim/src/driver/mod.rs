@@ -24,6 +24,7 @@ mod reports;
 mod restore;
 mod rollback;
 mod rules;
+mod wreck;
 
 use std::{
     cell::{Cell, RefCell},
@@ -177,6 +178,9 @@ async fn run(cluster: &Cluster<'_>, clients: &Clients<'_>, faults: &Faults<'_>) 
     // The last requests may still commit after their clients have given up.
     sleep(PEACE).await;
     causes::check_errors(faults, started, healed)?;
+    if healed.is_none() {
+        wreck::copy_last_entries(cluster).await?;
+    }
     let model = rules::oracle_agrees(cluster, clients).await?;
     disks::count_effects(cluster)?;
     history::is_true_and_complete(faults).await?;
