@@ -55,6 +55,12 @@ async fn each_change_of_a_batch_has_its_own_result_and_takes_effect_once() -> Re
     let request = cluster.client().post(cluster.url_of(Name::Catalog) + "/admin/stocks/batch").json(&named);
     let response: Value = request.header("x-cluster-id", id.to_string()).send().await?.json().await?;
     assert_eq!(response["data"][0]["stock_version"], 6, "{response}");
+
+    // So an import must send that id with its versions.
+    let path = cluster.directory().join("stocks.csv");
+    fs::write(&path, "name,quantity\nS3,77\n")?;
+    cluster.run_bazaar("output", &["stocks", "import", &path.to_string_lossy(), "--update"]).await?;
+    assert_eq!(cluster.stock("S3").await?["on_hand"], 77);
     Ok(())
 }
 

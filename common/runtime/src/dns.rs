@@ -206,6 +206,9 @@ mod tests {
         resolved.send(addresses(2)).unwrap();
         assert_eq!(names.find("peer", unused).await.unwrap(), addresses(2));
         let failed = async |_| Err(io::Error::other("no server answers"));
-        assert_eq!(names.find("peer", failed).await.unwrap(), addresses(2));
+        // The second call finds that the first lookup has failed.
+        for _ in 0..2 {
+            assert_eq!(names.find("peer", failed).await.unwrap(), addresses(2));
+        }
     }
 }

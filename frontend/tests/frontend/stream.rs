@@ -453,6 +453,7 @@ async fn a_stream_starts_again_if_the_leader_has_other_orders_under_the_same_num
     trade(&bazaar, 2).await;
     assert_eq!(follower.numbers(2).await, [1, 2]);
     bazaar.shared.world().orders[1].time = bazaar_shop::Timestamp::from_millis(12_345);
-    while !follower.block().await.starts_with("event: reset") {}
+    let reset = async { while !follower.block().await.starts_with("event: reset") {} };
+    timeout(WAIT_MAX, reset).await.expect("the stream starts again");
     assert_eq!(follower.numbers(2).await, [1, 2]);
 }

@@ -185,6 +185,8 @@ pub(crate) async fn rejoin(view: Arc<ClusterView>, state: Arc<ReplicatedState>, 
 
 #[cfg(test)]
 mod tests {
+    use bazaar_runtime::storage::disk::Room;
+
     use super::*;
     use crate::{
         node::tests::{Cluster, in_time, wait_until},
@@ -192,7 +194,7 @@ mod tests {
     };
 
     #[tokio::test]
-    async fn a_corrupt_replica_counts_on_no_voter_that_lags_or_leaves_too() {
+    async fn a_corrupt_replica_counts_on_no_voter_that_lags_is_full_or_leaves_too() {
         let cluster = Cluster::start(2).await;
         // The fake followers have applied nothing.
         let trigger = cluster.replica.repair_trigger();
@@ -209,6 +211,13 @@ mod tests {
         let waits = Err("the repair is deferred until the other replicas form a quorum without it".to_owned());
         assert_eq!(leave(1).await, waits);
         cluster.condition_of(1).is_leaving.store(true, Ordering::SeqCst);
+        assert_eq!(leave(0).await, waits);
+
+        cluster.condition_of(1).is_leaving.store(false, Ordering::SeqCst);
+        *cluster.condition_of(1).room.lock() = Room::Reserve;
+        let view = &cluster.replica.view;
+        let is_full = |id| view.peers.get(id).status().is_some_and(|status| status.is_full());
+        wait_until("the leader knows", || view.others().any(is_full)).await;
         assert_eq!(leave(0).await, waits);
     }
 

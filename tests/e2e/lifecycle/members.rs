@@ -68,6 +68,11 @@ async fn a_cluster_grows_to_five_and_shrinks_to_three_under_load() -> Result<()>
     clients.trade_more().await?;
     cluster.restart(Name::Replica(1)).await?;
     cluster.restart(Name::Replica(2)).await?;
+    // A replica also starts with a configuration from before the others were added.
+    cluster.stop(Name::Replica(3)).await?;
+    cluster.write_config(&[1, 2, 3])?;
+    cluster.restart(Name::Replica(3)).await?;
+    cluster.write_config(&[1, 2, 3, 4, 5])?;
     for id in [5, 4] {
         cluster.run_bazaar("remove", &["members", "remove", &id.to_string()]).await?;
         clients.trade_more().await?;

@@ -104,6 +104,14 @@ async fn without_a_listener_a_call_is_refused() {
     assert!(matches!(refused, Err(CallError::Refused)), "{refused:?}");
 }
 
+/// Callers take a refusal as proof that a process is not running.
+#[tokio::test]
+async fn an_unreachable_host_has_not_refused() {
+    // TCP has no broadcasts, so the kernel fails this without sending anything.
+    let unreachable = bazaar_runtime::connection::connect("255.255.255.255:1").await;
+    assert!(matches!(unreachable, Err(CallError::Broken(_))), "{unreachable:?}");
+}
+
 #[tokio::test]
 async fn a_call_without_a_response_times_out() {
     let server = Server::start().await;

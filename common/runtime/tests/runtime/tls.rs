@@ -146,6 +146,19 @@ async fn a_certificate_permits_only_the_requests_of_its_process() {
 }
 
 #[tokio::test]
+async fn files_that_windows_has_saved_as_utf_16_work() {
+    let directory = Directory::new();
+    directory.sign_catalog();
+    for file in ["ca.pem", "catalog.pem", "catalog.key"].map(|name| directory.file(name)) {
+        let text = format!("\u{feff}{}", fs::read_to_string(&file).unwrap().replace('\n', "\r\n"));
+        fs::write(file, Vec::from_iter(text.encode_utf16().flat_map(u16::to_le_bytes))).unwrap();
+    }
+    let served = served(&directory).await;
+    let frontend = directory.connector(Some(directory.sign("peer", &["frontend.bazaar.internal"])));
+    assert_eq!(get_path(&frontend, &served, "/look").await.unwrap(), (200, "seen".into()));
+}
+
+#[tokio::test]
 async fn clients_without_a_certificate_of_the_ca_are_rejected() {
     let directory = Directory::new();
     let other = Directory::new();

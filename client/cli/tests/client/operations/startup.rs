@@ -36,3 +36,14 @@ async fn status_suggests_another_url_if_only_the_given_frontend_is_down() {
     let (_reserved, closed) = closed_port().await;
     ended(&cluster.run(&format!("status --url http://{closed}")).await, 3, "or specify another frontend with --url");
 }
+
+#[tokio::test]
+async fn status_knows_that_a_frontend_trades_without_the_catalog_but_not_without_a_leader() {
+    let cluster = Scripted::start().await;
+    for (kind, code, verdict) in
+        [(ErrorKind::CatalogUnavailable, 0, "Degraded"), (ErrorKind::NoLeader, 3, "Unavailable")]
+    {
+        cluster.frontend.reply("GET /readyz", [Err(kind)]);
+        printed(&cluster.run("status").await, code, verdict);
+    }
+}

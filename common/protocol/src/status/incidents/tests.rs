@@ -129,6 +129,10 @@ fn the_history_of_each_night_reads_as_recorded() {
     night.start(1).wait(10_000).note(2, Snapshot { index: 9 }).wait(10_000).start(2);
     show("One follower crashes only after the other is back", night.history(&[]));
 
+    let mut night = Night::new();
+    night.note(1, Stopping).start(1).wait(HOUR_MS).note(1, Snapshot { index: 9 }).wait(HOUR_MS).start(1);
+    show("A follower is restarted, and later crashes", night.history(&[]));
+
     if std::env::var_os("UPDATE_DOCS").is_some() {
         std::fs::write(FILE, &text).unwrap();
     }
