@@ -157,7 +157,7 @@ async fn a_large_header_is_rejected_after_a_body_on_the_same_connection() {
     let first = format!("POST /take HTTP/1.1\r\nhost: x\r\ncontent-length: {}\r\n\r\n{body}", body.len());
     let second = format!("GET /routed HTTP/1.1\r\nhost: x\r\nconnection: close\r\nx-long: {long}\r\n\r\n");
     let response = until_closed(&listening, (first + &second).as_bytes()).await;
-    assert_eq!(statuses(&response), [413, 431], "{response}");
+    assert_eq!(statuses(&response), ["413", "431"], "{response}");
 }
 
 #[tokio::test]
