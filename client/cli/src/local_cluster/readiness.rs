@@ -3,7 +3,11 @@
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use bazaar_protocol::{ApiError, ErrorKind, api::Health, config::ClusterConfig};
+use bazaar_protocol::{
+    ApiError, ErrorKind,
+    api::{Health, Role},
+    config::ClusterConfig,
+};
 use bazaar_runtime::process::occupant;
 use tokio::time::{Instant, sleep};
 
@@ -86,7 +90,8 @@ impl LocalCluster {
         let is_starting = overview.reports().iter().any(|it| it.health.is_err() && is_awake(Name::Replica(it.id)));
         // After the repair of its log, a replica is a learner until the leader gives it its vote back.
         let is_in_repair = |it: &Health| {
-            (it.has_unusable_data() && !it.outdated) || (it.corrupt_copies > 0 && !overview.may_vote(it.id))
+            (it.has_unusable_data() && !it.outdated)
+                || (it.corrupt_copies > 0 && matches!(it.role, Role::Joining | Role::Learner))
         };
         if is_starting || (waited < REPAIR_TIMEOUT && overview.healths().any(is_in_repair)) {
             return Ok(false);
