@@ -46,6 +46,10 @@ impl CommittedLog {
         }
     }
 
+    pub fn last_term(&self) -> u64 {
+        self.0.lock().last().map_or(0, |entry| entry.term)
+    }
+
     pub fn last_index(&self) -> u64 {
         self.0.lock().len() as u64
     }

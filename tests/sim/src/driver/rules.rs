@@ -101,13 +101,13 @@ fn receives_a_snapshot(replica: Node) -> bool {
 }
 
 /// Waits until a replica leads a term after `old`, and has committed an entry of it. Returns that term.
-async fn elects_after(cluster: &Cluster<'_>, old: u64) -> Result<u64> {
+async fn elects_after(cluster: &Cluster<'_>, old: u64, on_slow_disks: &[Node]) -> Result<u64> {
     let began = cluster.context.now();
     let mut deadline = began + RESUME_MAX;
     loop {
-        // The quorum may need a follower that lagged behind the purged entries. It syncs each file of its snapshot in
-        // turn, which takes half a minute on the slowest disks.
-        if cluster.replicas.iter().any(|replica| receives_a_snapshot(*replica)) {
+        // The quorum may need a follower that lagged behind the purged entries. On a slow disk, it needs half a minute
+        // to sync the files of its snapshot.
+        if on_slow_disks.iter().any(|replica| receives_a_snapshot(*replica)) {
             deadline = (cluster.context.now() + RESUME_MAX).min(began + HEAL_MAX);
         }
         let healths = join_all(cluster.replicas.iter().map(|replica| cluster.observe(*replica))).await;
@@ -135,7 +135,8 @@ pub(super) async fn elects_on_slow_disks(cluster: &Cluster<'_>, dice: &Dice) -> 
 
     cluster.context.tell(format_args!("{leader} is killed"));
     let _down = cluster.stop(leader, Signal::Kill).await?;
-    let elections = elects_after(cluster, term).await? - term;
+    let survivors: Vec<Node> = cluster.replicas.iter().copied().filter(|replica| *replica != leader).collect();
+    let elections = elects_after(cluster, term, &survivors).await? - term;
     ensure!(elections <= ELECTIONS_MAX, "{elections} elections were needed to replace {leader}");
     cluster.context.count("elections on slow disks", 1);
     set_syncs(HEALTHY_SYNC).await.map(drop)
@@ -194,7 +195,7 @@ pub(super) async fn replaces_a_half_connected_leader(cluster: &Cluster<'_>) -> R
     let _down = cluster.stop(followers[0], Signal::Kill).await?;
     let links = followers[2..].iter().flat_map(|other| [(leader.host(), other.host()), (other.host(), leader.host())]);
     Call::Impair(0, links.collect(), Impairment::Cut).send().await?;
-    elects_after(cluster, term).await?;
+    elects_after(cluster, term, &[]).await?;
     cluster.context.count("half-connected leaders", 1);
     Call::Mend(0).send().await.map(drop)
 }

@@ -15,17 +15,22 @@ use super::{
 use crate::shim::files;
 
 pub(super) async fn copy_last_entries(cluster: &Cluster<'_>) -> Result<()> {
+    let (term, after) = (cluster.log.last_term(), cluster.log.last_index());
     let mut tails = Vec::new();
     for replica in cluster.replicas.iter().chain([&cluster.spare]) {
-        let after = cluster.log.last_index();
         let arguments = format!("read-log --after {after} --limit 1000 {}", copy_log(*replica)?.display());
         let (_, output) = command(cluster.context, "bazaar-order-raft", &arguments).await?;
-        let Ok(log) = serde_json::from_str::<StoppedLog>(&output) else { continue };
+        let Ok(log) = serde_json::from_str::<StoppedLog>(&output) else {
+            cluster.context.tell(format_args!("  cannot read the log of {replica}: {output}"));
+            continue;
+        };
         tails.push(Vec::from_iter(log.entries.into_iter().map_while(|entry| match entry {
             StoppedEntry::Entry(entry) => Some(entry),
             StoppedEntry::Unreadable { .. } => None,
         })));
     }
+    // Entries of an earlier term than the copy's last one are those of a deposed leader, and were never committed.
+    tails.retain(|tail| tail.first().is_some_and(|first| first.index == after + 1 && first.term >= term));
     let newest = tails.into_iter().max_by_key(|tail| tail.last().map(|entry| (entry.term, entry.index)));
     cluster.log.extend(newest.unwrap_or_default());
     Ok(())
