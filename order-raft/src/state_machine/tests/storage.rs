@@ -250,19 +250,21 @@ fn verify_detects_a_corrupt_filter_in_any_file() {
     for is_compacted in [false, true] {
         let (_directory, state) = open();
         let db = state.current_db();
-        let outcomes = db.family(families::OUTCOMES);
-        db.db().set_options_cf(outcomes, &[("disable_auto_compactions", "true")]).unwrap();
+        let filtered = [families::ROWS, families::OUTCOMES];
+        for name in filtered {
+            db.db().set_options_cf(db.family(name), &[("disable_auto_compactions", "true")]).unwrap();
+        }
         apply(&state, 1, &listed());
         for index in 2..20 {
             apply(&state, index, &Command::new(vec![trade(&format!("k{index}"), "A", Side::Sell, 1)]));
             state.save().unwrap();
         }
-        if is_compacted {
-            db.db().compact_range_cf(outcomes, None::<&[u8]>, None::<&[u8]>);
+        for name in filtered.into_iter().filter(|_| is_compacted) {
+            db.db().compact_range_cf(db.family(name), None::<&[u8]>, None::<&[u8]>);
         }
         let (_, path) = state.generations.make_checkpoint(&state.flush_db().unwrap()).unwrap();
         let mut tables = db.db().live_files().unwrap();
-        tables.retain(|table| table.column_family_name == families::OUTCOMES);
+        tables.retain(|table| filtered.contains(&table.column_family_name.as_str()));
         assert!(!tables.is_empty() && tables.iter().all(|table| (table.level > 0) == is_compacted));
         for table in tables {
             let file = path.join(table.name.trim_start_matches('/'));
