@@ -87,11 +87,17 @@ async fn an_old_copy_of_a_whole_directory_is_noticed_and_repaired() -> Result<()
     keep_copy(&mut cluster, Name::Replica(id)).await?;
     let records = trade(&cluster, "50").await?;
     cluster.check(Some(&records)).await?;
-    for expected in ["which it acknowledged", "predates its replacement"] {
-        go_back(&mut cluster, Name::Replica(id))?;
-        let reason = repaired(&cluster, id, 1).await?;
-        ensure!(reason.contains(expected), "{reason}");
-    }
+    go_back(&mut cluster, Name::Replica(id))?;
+    let reason = repaired(&cluster, id, 1).await?;
+    ensure!(reason.contains("which it acknowledged"), "{reason}");
+    // A heartbeat for the replaced incarnation may still wait for a link, and would reveal the old copy first.
+    let leader = Name::Replica(cluster.leader().await?);
+    cluster.stop(leader).await?;
+    cluster.restart(leader).await?;
+    cluster.wait_status("Healthy").await?;
+    go_back(&mut cluster, Name::Replica(id))?;
+    let reason = repaired(&cluster, id, 1).await?;
+    ensure!(reason.contains("predates its replacement"), "{reason}");
     cluster.check(Some(&records)).await.map(drop)
 }
 
