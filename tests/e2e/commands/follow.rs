@@ -70,6 +70,19 @@ async fn a_stopped_replica_has_the_same_log_and_a_running_one_cannot_be_read() -
         ensure!(stopped[field]["index"].as_u64() > Some(0), "{field}: {stopped}");
     }
     ensure!(stopped["vote"]["term"].as_u64() > Some(0) && stopped["cluster_id"] == cluster.created_id(), "{stopped}");
+    let later = cluster.run_json("later", &["log", "--data", &data, "--after", "1", "--limit", "1"]).await?;
+    ensure!(later["entries"] == Value::from(&entries[2..3]), "{later}");
+
+    let copy = cluster.directory().join("copy");
+    bazaar_harness::faults::disk::copy_directory(data.as_ref(), &copy)?;
+    std::fs::write(copy.join("state/CURRENT"), "junk")?;
+    let corrupt = Command::new(binary("bazaar")).args(&arguments[..6]).arg(&copy).output()?;
+    let error = String::from_utf8_lossy(&corrupt.stderr);
+    ensure!(corrupt.status.code() == Some(1) && error.contains("cannot read the state"), "{error}");
+    let rest: Value = serde_json::from_slice(&corrupt.stdout)?;
+    let keys =
+        |log: &Value| Vec::from_iter(log["entries"].as_array().into_iter().flatten().map(|it| it["items"].clone()));
+    ensure!(keys(&rest) == keys(&stopped) && rest["applied"].is_null(), "{rest}");
     cluster.restart(Name::Replica(2)).await?;
     cluster.check(None).await?;
     Ok(())

@@ -294,7 +294,7 @@ pub struct StoppedLog {
     pub purged: Option<LogPosition>,
     pub applied: Option<LogPosition>,
     pub entries: Vec<StoppedEntry>,
-    /// Why the log is missing entries or a vote that it once had.
+    /// Why the log is missing entries or a vote that it once had, or why the state cannot be read.
     pub corruption: Option<String>,
 }
 

@@ -33,7 +33,10 @@ pub fn read(
     let start = purged.map_or(0, |id| id.index + 1);
     let bounds = db.bounds(start)?;
     let indexes = bounds.map_or(0..0, |(_, last)| shown(start, last, after, limit));
-    let applied = applied(data)?;
+    let (applied, state_error) = match applied(data) {
+        Ok(applied) => (applied, None),
+        Err(error) => (None, Some(format!("cannot read the state: {error:#}"))),
+    };
     // The stored commit index can lag. Only committed entries are applied, so use the applied position if it is later.
     let committed = db.meta_record::<Option<LogId>>(COMMITTED)?.flatten().max(applied);
     Ok(StoppedLog {
@@ -51,7 +54,7 @@ pub fn read(
         purged: purged.map(position),
         applied: applied.map(position),
         entries: indexes.map(|index| stopped_entry(index, db.entry(index), committed)).collect(),
-        corruption: check_complete(&db).err().map(|error| error.to_string()),
+        corruption: check_complete(&db).err().map(|error| error.to_string()).or(state_error),
     })
 }
 

@@ -36,7 +36,7 @@ pub(super) async fn copy_last_entries(cluster: &Cluster<'_>) -> Result<()> {
     Ok(())
 }
 
-/// The replica may still run, and `read-log` would fail for its corrupt state.
+/// The replica may still run, and `read-log` refuses a directory that is in use.
 fn copy_log(replica: Node) -> Result<PathBuf> {
     let data = replica.data();
     let copy = PathBuf::from(format!("log-of-{replica}"));

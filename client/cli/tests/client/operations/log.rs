@@ -24,7 +24,7 @@ async fn the_log_is_unavailable_if_no_replica_responds() {
     let cluster = Scripted::start().await;
     cluster.replicas.iter().for_each(|it| it.set_down(true));
     for line in ["log", "log --follow"] {
-        ended(&cluster.run(line).await, 3, "no replica is responding (replica 1: ");
+        ended(&cluster.run(line).await, 3, "no replica that was asked is responding (replica 1: ");
     }
 }
 

@@ -276,7 +276,7 @@ async fn choose(candidates: &[Replica]) -> Result<(&Replica, Health)> {
     }
     let down =
         candidates.iter().filter_map(|it| Some(format!("replica {}: {}", it.id, overview.absence(it.id)?.reason())));
-    let message =
-        format!("no replica is responding ({}); start the cluster, or check --config", Vec::from_iter(down).join(", "));
+    let down = Vec::from_iter(down).join(", ");
+    let message = format!("no replica that was asked is responding ({down}); see {}", hint::quoted("status"));
     Err(CliError::new(Exit::Unavailable, message).into())
 }
