@@ -1,10 +1,13 @@
 //! Extends clap: every flag gets an environment variable, and usage errors can be printed as JSON.
 
+use std::ffi::OsString;
+
 use bazaar_runtime::process::output;
 use clap::{
-    Arg, ArgAction, Command, Error, FromArgMatches,
+    Arg, ArgAction, ArgMatches, Command, Error, FromArgMatches,
     builder::FalseyValueParser,
     error::{ContextKind, ContextValue, ErrorKind},
+    parser::ValueSource,
 };
 
 use crate::output::{
@@ -23,12 +26,49 @@ const SYNONYMS: [(&str, &str); 7] = [
     ("export", "stocks --output csv"),
 ];
 
-/// Parses the command line. Exits if it is invalid or asks for help.
-pub(crate) fn parse<A: FromArgMatches>(mut tree: Command) -> A {
-    let matches = tree
-        .try_get_matches_from_mut(std::env::args_os())
-        .unwrap_or_else(|error| exit_with(&with_better_tip(error, &tree)));
-    A::from_arg_matches(&matches).unwrap_or_else(|error| output::refuse(&error))
+/// Parses the command line with the command that `tree` returns. Exits if it is invalid or asks for help.
+pub(crate) fn parse<A: FromArgMatches>(tree: impl Fn() -> Command) -> A {
+    // clap checks a variable as if its flag had been typed, so parse again without those that do not count.
+    let mut void = Vec::new();
+    loop {
+        let error = match without_variables(tree(), &void).try_get_matches() {
+            Ok(matches) => return A::from_arg_matches(&matches).unwrap_or_else(|error| output::refuse(&error)),
+            Err(error) => error,
+        };
+        let mut lenient = without_variables(tree(), &void).ignore_errors(true);
+        let given = lenient.try_get_matches_from_mut(std::env::args_os());
+        match given.ok().and_then(|given| void_variable(&lenient, &given, &error)) {
+            Some(variable) => void.push(variable),
+            None => exit_with(&with_better_tip(error, &tree())),
+        }
+    }
+}
+
+/// Finds a variable that turns its flag off, or that `error` reports in conflict with the command line.
+fn void_variable(command: &Command, given: &ArgMatches, error: &Error) -> Option<OsString> {
+    if let Some((name, given)) = given.subcommand() {
+        return void_variable(command.find_subcommand(name)?, given, error);
+    }
+    let has_source = |arg: &Arg, source| given.value_source(arg.get_id().as_str()) == Some(source);
+    let is_off = |arg: &Arg| matches!(arg.get_action(), ArgAction::SetTrue) && !given.get_flag(arg.get_id().as_str());
+    let conflicts = |arg: &Arg| {
+        let names = [ContextKind::InvalidArg, ContextKind::PriorArg].into_iter().filter_map(|kind| error.get(kind));
+        let mut names = names.flat_map(|names| Vec::from_iter(names.to_string().split(", ").map(str::to_owned)));
+        error.kind() == ErrorKind::ArgumentConflict && names.any(|name| name == arg.to_string())
+    };
+    let is_typed = command.get_arguments().any(|arg| has_source(arg, ValueSource::CommandLine) && conflicts(arg));
+    let mut variables = command.get_arguments().filter(|arg| has_source(arg, ValueSource::EnvVariable));
+    variables.find(|arg| is_off(arg) || (is_typed && conflicts(arg)))?.get_env().map(ToOwned::to_owned)
+}
+
+/// Makes `command` and its subcommands ignore the `void` variables.
+fn without_variables(command: Command, void: &[OsString]) -> Command {
+    if void.is_empty() {
+        return command;
+    }
+    let is_void = |arg: &Arg| void.iter().any(|name| arg.get_env() == Some(name));
+    let command = command.mut_args(|arg| if is_void(&arg) { arg.env(None) } else { arg });
+    command.mut_subcommands(|subcommand| without_variables(subcommand, void))
 }
 
 /// If the unknown subcommand in `error` exists elsewhere in the `tree`, or under another name, suggests that command.
@@ -111,7 +151,7 @@ pub(crate) fn with_variables(command: Command, path: &[String]) -> Command {
 
 /// Gives one flag its environment variable, unless it has one. The help never shows the value, which may be a token.
 fn with_variable(arg: Arg, path: &[String]) -> Arg {
-    // clap needs `'static` names. The tree is built once or twice per process, so this leaks little.
+    // clap needs `'static` names. The tree is built only a few times per process, so this leaks little.
     let name: &'static str = variable(path, &arg).leak();
     let arg = if arg.get_env().is_some() { arg } else { arg.env(name) };
     // `bazaar --help` states the rule, so only its exceptions are shown.

@@ -269,7 +269,7 @@ fn help_template(tree: &clap::Command) -> String {
 
 /// Parses the command line and runs the command.
 pub fn main() -> ExitCode {
-    let cli: Cli = arguments::parse(arguments::with_global_help_once(tree()));
+    let cli: Cli = arguments::parse(|| arguments::with_global_help_once(tree()));
     match cli.runtime().context("cannot start the runtime") {
         Ok(runtime) => runtime.block_on(run_and_explain(cli)),
         Err(error) => report(cli.global.output, Err(error)),

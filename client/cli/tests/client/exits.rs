@@ -198,6 +198,25 @@ async fn environment_variables_set_flags_and_the_command_line_wins() {
     assert_eq!(numbers(&["--limit", "1"]).await, [3]);
     assert_eq!(numbers(&["--stock", "BoarCo", "--limit", "1"]).await, [3]);
     assert_eq!(numbers(&["--stock", "GameStart"]).await, [0_u64; 0]);
+    // A variable that conflicts with the command line, or turns its flag off, counts as unset.
+    let with = async |variable: &str, line: &str| {
+        let (name, value) = variable.split_once('=').unwrap();
+        let mut command = command(&fake, &Vec::from_iter(line.split(' ')));
+        in_time(command.env(name, value).output()).await.unwrap()
+    };
+    for (variable, line, rows) in [
+        ("BAZAAR_ORDERS_LIMIT=1", "orders --all --output csv", 3),
+        ("BAZAAR_ORDERS_ALL=1", "orders --limit 1 --output csv", 1),
+        ("BAZAAR_ORDERS_ALL=0", "orders --limit 2 --output csv", 2),
+    ] {
+        let output = with(variable, line).await;
+        assert_eq!(text(&output.stdout).matches("BoarCo").count(), rows, "{variable}: {output:?}");
+    }
+    ended(&with("BAZAAR_WORKLOAD_ALL_STOCKS=1", "workload --stock Nobody").await, 5, "Nobody not found");
+    ended(&with("BAZAAR_STATUS_WIDE=0", "status --history --config no/such/file").await, 1, "no/such/file");
+    ended(&with("BAZAAR_BASKET_HOLDS_CANCEL=0", "basket holds --config no/such/file").await, 1, "no/such/file");
+    ended(&with("BAZAAR_BASKET_HOLDS_CANCEL=1", "basket holds").await, 2, "--made-by");
+    ended(&with("BAZAAR_STATUS_WIDE=0", "status --history --wide").await, 2, "cannot be used with");
     let check = ["check", "--config", "no/such/file"];
     for value in ["0", "false", "1", "true"] {
         let mut command = command(&fake, &check);
