@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use bazaar_runtime::security::tls::hosts::names_of;
 use rcgen::{CertificateParams, KeyPair, date_time_ymd};
 use time::{Duration, OffsetDateTime};
 
@@ -34,7 +35,7 @@ async fn each_rotation_step_needs_the_one_before_and_can_be_repeated() {
 }
 
 #[tokio::test]
-async fn show_fails_as_soon_as_a_certificate_has_expired() {
+async fn an_expired_certificate_fails_the_list_but_not_a_rotation() {
     let cluster = Scripted::start().await;
     ended(&cluster.run("certs init").await, 0, "");
     printed(&cluster.run("certs show").await, 0, "ca.key is here too");
@@ -42,11 +43,31 @@ async fn show_fails_as_soon_as_a_certificate_has_expired() {
     expired.not_before = date_time_ymd(2000, 1, 1);
     expired.not_after = OffsetDateTime::now_utc() - Duration::MINUTE;
     let expired = expired.self_signed(&KeyPair::generate().unwrap()).unwrap();
-    fs::write(cluster.path("certs/catalog.pem"), pem::encode(&pem::Pem::new("CERTIFICATE", expired.der().to_vec())))
-        .unwrap();
+    let expired = pem::encode(&pem::Pem::new("CERTIFICATE", expired.der().to_vec()));
+    fs::write(cluster.path("certs/catalog.pem"), &expired).unwrap();
     let output = cluster.run("certs show").await;
     ended(&output, 1, "catalog.pem has expired; replace it with: ");
     printed(&output, 1, " -1\n");
+    fs::write(cluster.path("certs/ca.pem"), &expired).unwrap();
+    ended(&cluster.run("certs show").await, 1, "certs rotate trust");
+    ended(&cluster.run("certs rotate trust").await, 0, "continue with the 'sign' step");
+}
+
+#[tokio::test]
+async fn a_certificate_gets_only_hosts_that_a_client_can_match() {
+    let cluster = Scripted::start().await;
+    for host in ["shop.example:8080", "https://shop.example", "a,b", "[::1]", "", "bücher.example"] {
+        ended(&cluster.run(&format!("certs init --host={host}")).await, 2, "expected one ASCII host name");
+    }
+    assert!(!cluster.path("certs").exists());
+    ended(&cluster.run("certs init --host *.shop.example --host ::1 --host my_till").await, 0, "");
+    ended(&cluster.run("certs rotate trust").await, 0, "");
+    ended(&cluster.run("certs rotate sign --host four.example --days 7").await, 0, "");
+    let certificate = pem::parse(fs::read(cluster.path("certs/frontend.pem")).unwrap()).unwrap();
+    let names = names_of(certificate.contents()).unwrap();
+    assert!(["*.shop.example", "::1", "my_till", "four.example"].iter().all(|host| names.contains(*host)), "{names:?}");
+    let (_, parsed) = x509_parser::parse_x509_certificate(certificate.contents()).unwrap();
+    assert_eq!((parsed.validity().not_after - parsed.validity().not_before).unwrap().whole_days(), 7);
 }
 
 #[tokio::test]

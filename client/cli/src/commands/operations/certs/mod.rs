@@ -39,12 +39,14 @@ mod show;
 use std::{
     collections::BTreeSet,
     path::{Path, PathBuf},
+    time::SystemTime,
 };
 
 use anyhow::{Result, anyhow, bail};
 use bazaar_protocol::{Address, config::ClusterConfig};
 use bazaar_runtime::{security::tls::Identity, text_file};
 use clap::{Args, Subcommand};
+use rustls::pki_types::ServerName;
 use serde::Serialize;
 
 use self::{files::NewFile, issue::Issuer};
@@ -85,7 +87,8 @@ Examples:
   bazaar certs rotate sign --dir certs
   bazaar certs rotate retire --dir certs
 
-After each step, copy the files to all machines and give the processes ten seconds to load them.";
+Only 'sign' issues certificates, so only it uses --host and --days. After each step, copy the files to all \
+machines and give the processes ten seconds to load them.";
 
 const SHOW_EXAMPLES: &str = "\
 Examples:
@@ -131,12 +134,20 @@ pub struct IssueArgs {
     #[command(flatten)]
     pub directory: DirectoryArgs,
     /// Additional host name or IP address of the processes. Can be repeated.
-    #[arg(long = "host", value_name = "NAME")]
+    #[arg(long = "host", value_name = "NAME", value_parser = parse_host)]
     pub hosts: Vec<String>,
     /// Days until the certificates expire. The CA is valid for ten years.
     #[arg(long, default_value_t = DAYS_DEFAULT, value_name = "DAYS")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=3_650))]
     pub days: u32,
+}
+
+/// Parses a host of a certificate. TLS clients would never match any other text.
+fn parse_host(text: &str) -> Result<String, &'static str> {
+    match ServerName::try_from(text.strip_prefix("*.").unwrap_or(text)) {
+        Ok(_) => Ok(text.to_owned()),
+        Err(_) => Err("expected one ASCII host name or IP address, without a scheme, port or brackets"),
+    }
 }
 
 /// The holder of a certificate, and the host names and IP addresses for which the certificate is valid.
@@ -172,7 +183,7 @@ pub fn run(context: &Context, args: &CertsArgs) -> Result<()> {
             step.apply(&args.directory.dir.join(CA_KEY), &args.directory.dir.join(CA))?;
             match step {
                 rotate::Step::Sign => context.printer.print(&renew(&config, args)?),
-                _ => show::run(context, &args.directory.dir)?,
+                _ => context.printer.print(&show::read(&args.directory.dir, SystemTime::now())?),
             }
             step.finish(&args.directory.dir.join(CA_KEY))?;
             crate::output::terminal::print_note(step.hint());
@@ -223,7 +234,11 @@ fn init(config: &ClusterConfig, args: &IssueArgs) -> Result<Issued> {
     let dir = &args.directory.dir;
     let subjects = subjects(config, &args.hosts);
     if dir.join(CA_KEY).exists() {
-        bail!("{} already has a CA; replace its certificates with: {}", dir.display(), hint::certs("renew", dir));
+        bail!(
+            "{} already has a CA; to replace its certificates or add a --host, use: {}",
+            dir.display(),
+            hint::certs("renew", dir)
+        );
     }
     let issuer = Issuer::new()?;
     let ca =

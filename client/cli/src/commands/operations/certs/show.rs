@@ -9,7 +9,7 @@ use anyhow::{Context as _, Result, bail};
 use bazaar_runtime::security::tls::expiry;
 use serde::Serialize;
 
-use super::CA_KEY;
+use super::{CA, CA_KEY};
 use crate::{
     context::Context,
     output::{Report, hint, table, verdict_cell},
@@ -36,6 +36,9 @@ pub(super) fn run(context: &Context, dir: &Path) -> Result<()> {
     let shown = read(dir, SystemTime::now())?;
     context.printer.print(&shown);
     match shown.certificates.iter().find(|row| row.days_left < 0) {
+        Some(expired) if expired.file == CA => {
+            bail!("{CA} has expired; rotate the CA, starting with: {}", hint::certs("rotate trust", dir))
+        }
         Some(expired) => bail!("{} has expired; replace it with: {}", expired.file, hint::certs("renew", dir)),
         None => Ok(()),
     }
