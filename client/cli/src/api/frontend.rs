@@ -146,8 +146,13 @@ pub async fn newest_order(bazaar: &Bazaar) -> Result<Option<OrderView>, Failure>
 }
 
 /// Whether a string is a valid `http://` or `https://` URL.
-pub fn is_http(url: &str) -> bool {
+fn is_http(url: &str) -> bool {
     Url::parse(url).is_ok_and(|parsed| matches!(parsed.scheme(), "http" | "https") && parsed.has_host())
+}
+
+/// Parses an argument that is the URL of a process.
+pub fn parse_url(text: &str) -> Result<String, &'static str> {
+    is_http(text).then(|| text.to_owned()).ok_or("expected http://host:port or https://host:port")
 }
 
 /// Sends a request and reads the whole response.

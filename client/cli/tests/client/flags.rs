@@ -1,6 +1,6 @@
 //! Each flag here makes a difference.
 
-use std::fs;
+use std::{collections::BTreeSet, fs};
 
 use bazaar_runtime::security::auth::tokens::date_in;
 use serde_json::Value;
@@ -44,14 +44,17 @@ async fn repeat_sets_the_number_of_lookups_and_trades() {
     assert_eq!(report(&fake, "query BoarCo", &[]).await["cache"]["hit"], 1);
     assert_eq!(report(&fake, "query BoarCo --repeat 4", &[]).await["cache"]["hit"], 4);
     assert_eq!(report(&fake, "buy BoarCo 1 --repeat 3", &[]).await["accepted"], 3);
-    assert_eq!(fake.state().orders.len(), 3);
+    assert_eq!(report(&fake, "sell BoarCo 1 --repeat 2", &[]).await["accepted"], 2);
+    assert_eq!(fake.state().orders.len(), 5);
 }
 
 #[tokio::test]
 async fn a_trade_stores_its_reference() {
     let fake = Fake::start().await;
     report(&fake, "buy BoarCo 1 --reference invoice-7", &[]).await;
+    report(&fake, "sell BoarCo 1 --reference invoice-8", &[]).await;
     assert_eq!(report(&fake, "order 1", &[]).await["reference"], "invoice-7");
+    assert_eq!(report(&fake, "order 2", &[]).await["reference"], "invoice-8");
 }
 
 #[tokio::test]
@@ -79,6 +82,29 @@ async fn status_asks_each_frontend_that_is_named() {
 }
 
 #[tokio::test]
+async fn status_shows_the_digests_only_with_wide() {
+    let fake = Fake::start().await;
+    let directory = tempfile::tempdir().unwrap();
+    let config = cluster_of_one(&fake, directory.path()).await;
+    for flags in [&[][..], &["--wide"]] {
+        let shown = text(&bazaar(&fake, &[&["status", "--config", &config], flags].concat()).await.stdout);
+        assert_eq!(shown.contains("DIGEST"), !flags.is_empty(), "{shown}");
+    }
+}
+
+#[tokio::test]
+async fn an_address_without_a_scheme_is_a_usage_error_of_its_flag() {
+    let fake = Fake::start().await;
+    for (line, name) in
+        [("status --frontend", "--frontend"), ("sweep --url-uncached", "--url-uncached"), ("ready", "URL")]
+    {
+        let output = bazaar(&fake, &Vec::from_iter(line.split(' ').chain(["localhost:8080"]))).await;
+        ended(&output, 2, "expected http://host:port");
+        ended(&output, 2, name);
+    }
+}
+
+#[tokio::test]
 async fn a_verbose_workload_prints_each_response() {
     let fake = Fake::start().await;
     let workload = ["workload", "--requests", "3", "--clients", "1", "--prob", "1"];
@@ -100,16 +126,38 @@ async fn a_workload_whose_pause_outlasts_its_deadline_stops_after_one_lookup() {
 }
 
 #[tokio::test]
-async fn the_seed_decides_the_trades_of_a_workload() {
-    let trades = async |seed: &str| {
+async fn the_seed_decides_the_trades_of_a_workload_or_sweep() {
+    for line in ["workload --prob 1", "sweep --repeats 1 --probs 100 --all-stocks"] {
+        let trades = async |seed: &str| {
+            let fake = Fake::start().await;
+            report(&fake, line, &["--requests", "20", "--clients", "1", "--seed", seed]).await;
+            let state = fake.state();
+            Vec::from_iter(state.orders.iter().rev().take(20).map(|order| (order.name, order.side, order.quantity)))
+        };
+        let first = trades("5").await;
+        assert_eq!(trades("5").await, first, "{line}");
+        assert_ne!(trades("6").await, first, "{line}");
+    }
+}
+
+#[tokio::test]
+async fn a_measurement_trades_the_stocks_that_its_flags_select() {
+    let sweep = "sweep --requests 20 --clients 1 --repeats 1 --probs 100";
+    for (line, flag, uses_existing) in [
+        (sweep, "--stock=BoarCo", true),
+        (sweep, "--all-stocks", true),
+        (sweep, "--own-stocks", false),
+        ("bench --connections 1 --duration-s 1 --warm-up-s 0", "--all-stocks", true),
+    ] {
         let fake = Fake::start().await;
-        report(&fake, "workload --requests 20 --clients 1 --prob 1 --seed", &[seed]).await;
-        let state = fake.state();
-        state.orders.iter().map(|order| (order.name, order.side, order.quantity)).collect::<Vec<_>>()
-    };
-    let first = trades("5").await;
-    assert_eq!(trades("5").await, first);
-    assert_ne!(trades("6").await, first);
+        let directory = tempfile::tempdir().unwrap();
+        let config = cluster_of_one(&fake, directory.path()).await;
+        report(&fake, line, &[flag, "--config", &config]).await;
+        let names = BTreeSet::from_iter(fake.state().orders.iter().map(|order| order.name.to_string()));
+        assert!(!names.is_empty(), "{line} {flag}");
+        assert!(names.iter().all(|name| name.starts_with("demo-") != uses_existing), "{line} {flag}: {names:?}");
+        assert!(flag != "--stock=BoarCo" || names.iter().eq(["BoarCo"]), "{names:?}");
+    }
 }
 
 #[tokio::test]
@@ -138,6 +186,8 @@ async fn a_token_expires_only_with_days() {
     let line = "tokens new till --scope trade";
     let lasting = report(&fake, line, &[]).await;
     assert!(!lasting["entry"].as_str().unwrap().contains("expires"), "{lasting}");
+    let bound_admin = bazaar(&fake, &["tokens", "new", "till", "--scope", "admin", "--account", "bob"]).await;
+    ended(&bound_admin, 2, "account");
     let before = date_in(90);
     let expiring = report(&fake, line, &["--days", "90"]).await;
     let entry = expiring["entry"].as_str().unwrap();

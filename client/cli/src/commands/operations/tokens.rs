@@ -6,7 +6,13 @@ use bazaar_shop::{AccountId, KeyScope};
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
-use crate::{context::Context, output::Report};
+use crate::{
+    context::Context,
+    output::{
+        Report,
+        exit::{CliError, Exit},
+    },
+};
 
 /// Every token has this prefix, so that secret scanners can recognize it.
 const PREFIX: &str = "bazaar_";
@@ -59,7 +65,7 @@ pub fn run(context: &Context, args: &TokensArgs) -> Result<()> {
     let TokensAction::New(args) = &args.action;
     let made = made(args);
     // Parse the entry as the servers will, so that an invalid entry is never printed.
-    Tokens::parse(&made.entry)?;
+    Tokens::parse(&made.entry).map_err(|error| CliError::new(Exit::Usage, error.root_cause().to_string()))?;
     context.printer.print(&made);
     Ok(())
 }

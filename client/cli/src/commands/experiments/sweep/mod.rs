@@ -88,7 +88,7 @@ It trades temporary stocks. If it cannot add them, it uses the existing ones, as
 #[command(after_help = EXAMPLES)]
 pub struct SweepArgs {
     /// URL of a second frontend with the same stocks but no cache, to compare with --url.
-    #[arg(long, value_name = "URL")]
+    #[arg(long, value_name = "URL", value_parser = crate::api::frontend::parse_url)]
     pub url_uncached: Option<String>,
     /// Number of concurrent clients.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=CLIENTS_MAX))]
