@@ -103,3 +103,14 @@ async fn flags_turn_the_dashboard_off_and_the_cache_log_on() {
         assert_eq!((response.status().as_u16(), directory.path().join("cache.log").exists()), (status, has_log));
     }
 }
+
+#[tokio::test]
+async fn flags_set_the_threads_and_the_size_of_the_cache() {
+    let (directory, _others) = configured();
+    let log = directory.path().join("log");
+    let flags = "--public 127.0.0.1:0 --internal 127.0.0.1:0 --admin 127.0.0.1:0 --threads 3 --cache-size 77";
+    let _running = Running(frontend(&directory, flags).stderr(fs::File::create(&log).unwrap()).spawn().unwrap());
+    let started = || async { fs::read_to_string(&log).ok().filter(|text| text.contains("cache_size=")) };
+    let text = wait_until("the frontend accepts requests", started).await.unwrap();
+    assert!(text.contains("threads=3 cache_size=77"), "{text}");
+}

@@ -179,6 +179,9 @@ async fn only_managers_set_prices_and_a_bound_token_sees_only_its_own_events() -
     let cheap = ["buy", "S1", "1", "--price", "0.01", "--account", "bob", "--token", "keeper"];
     let output = wait_success(cluster.start_bazaar("buy.log", &cheap)?).await?;
     ensure!(output.contains("at 0.01"), "{output}");
+    let dear = ["sell", "S1", "1", "--price", "99.50", "--account", "bob", "--token", "keeper"];
+    let output = wait_success(cluster.start_bazaar("sell.log", &dear)?).await?;
+    ensure!(output.contains("at 99.50"), "{output}");
     let seen = data(get(cluster, "/events").bearer_auth("alice")).await?;
     assert_eq!(column(&seen, "type"), json!(["hold_made"]));
     Ok(())

@@ -120,8 +120,23 @@ async fn the_commands_trade_hold_and_return_baskets() -> Result<()> {
             ("stocks close Cup --key closing", 0, ""),
             ("order --key closing", 5, "this key belongs to a stock change"),
             ("buy Cup 1", 5, "the stock is closed; reopen it with"),
+            ("sell S1 1 --limit-price 16", 5, "limit price not met"),
+            ("basket new buy S5 1 --hold-seconds 600 --reference cart-6", 0, "reference cart-6"),
         ],
     )?;
+    let expiry = || anyhow::Ok(report(&cluster, 0, "basket show 6")?["expires"].as_str().map(str::to_owned));
+    let first_expiry = expiry()?;
+    script(
+        &cluster,
+        &[
+            ("basket change 6 --hold-seconds 3000", 0, "version 1"),
+            ("basket change 6 --file <(echo buy S5 2) --key more", 0, "version 2, total 31.98"),
+            ("basket change 6 --file <(echo buy S5 2) --key more", 0, "duplicate key"),
+        ],
+    )?;
+    ensure!(expiry()? > first_expiry, "the hold still expires at {first_expiry:?}");
+    let confirm = "basket confirm 6 --version 2 --key paid";
+    script(&cluster, &[(confirm, 0, "basket 6: confirmed"), (confirm, 0, "key paid (duplicate key")])?;
 
     cluster.kill_all()?;
     for line in ["basket new buy S1 1", "basket confirm 2", "basket cancel 2", "basket return 2", "return 3"] {

@@ -148,5 +148,20 @@ async fn updates_change_only_the_given_values_and_a_dry_run_changes_nothing() ->
         succeeds(&cluster, "stocks import new.csv --update")?;
         shows("T 5.00 4 0 4 0 4 sellers=nobody max_per_account=2 Tee 1.00 1 0 1 0 1 sellers=nobody")?;
     }
+
+    succeeds(&cluster, "stocks add U --price 5 --quantity 9 --reference for-add")?;
+    for change in ["reprice U 6", "restock U 3", "lower U 1", "set U --sellers anyone", "close U", "open U", "remove U"]
+    {
+        let verb = change.split(' ').next().unwrap_or_default();
+        if ["lower", "close", "open"].contains(&verb) {
+            fails(&cluster, &format!("stocks {change} --if-version 99"), 5, "the stock has changed")?;
+        }
+        let line = format!("stocks {change} --key {verb} --reference for-{verb}");
+        let [first, second] = [succeeds(&cluster, &line)?, succeeds(&cluster, &line)?];
+        ensure!(!first.contains("duplicate key") && second.contains("duplicate key"), "{first}\n{second}");
+    }
+    let events = succeeds(&cluster, "orders --events --stock U --output csv")?;
+    let references = events.lines().filter_map(|line| Some(line.split_once(",for-")?.1));
+    ensure!(references.eq(["add", "reprice", "restock", "lower", "set", "close", "open", "remove"]), "{events}");
     succeeds(&cluster, "check").map(drop)
 }

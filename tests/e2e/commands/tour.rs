@@ -188,12 +188,21 @@ fn every_kind_of_failover_has_its_own_fault_and_causes_no_errors() -> Result<()>
     check_reason(&cluster.succeeds(&["restart", "leader"])?, "restarted replica-1")?;
 
     let log = |id: u64| fs::read_to_string(cluster.data().join(format!("log/replica-{id}.log")));
+    for command in [&["failover"][..], &["tour", "--yes"]] {
+        let Finished { status, err, .. } = run(bazaar(&cluster, &[command, &["--stock", "Nobody"]].concat()))?;
+        ensure!(status.code() == Some(5) && err.contains("stock Nobody not found"), "{status}: {err}");
+    }
+    let mut chose_first_follower = Vec::new();
     // The last field says how often the victim logs a start, a graceful stop and an isolation.
-    for (victim, how, expected) in
-        [("leader", "kill", [1, 0, 0]), ("follower", "isolate", [0, 0, 1]), ("random", "stop", [1, 1, 0])]
-    {
+    for (victim, how, seed, expected) in [
+        ("leader", "kill", "1", [1, 0, 0]),
+        ("follower", "isolate", "3", [0, 0, 1]),
+        ("follower", "pause", "4", [0, 0, 0]),
+        ("random", "stop", "1", [1, 1, 0]),
+    ] {
         let before = [log(1)?.len(), log(2)?.len(), log(3)?.len()];
-        let arguments = ["failover", "--victim", victim, "--how", how, "--clients", "2", "--output", "json"];
+        let arguments =
+            ["failover", "--victim", victim, "--how", how, "--seed", seed, "--clients", "2", "--output", "json"];
         let Finished { status, out, err } = run(bazaar(&cluster, &arguments))?;
         ensure!(status.success(), "{victim}: {status}\n{err}\n{out}");
         let report: Value = serde_json::from_str(&out)?;
@@ -210,7 +219,11 @@ fn every_kind_of_failover_has_its_own_fault_and_causes_no_errors() -> Result<()>
                 == expected,
             "{how}: {logged}"
         );
+        if victim == "follower" {
+            chose_first_follower.push((1..=3).find(|other| round["leader"] != *other) == Some(id));
+        }
     }
+    ensure!(chose_first_follower[0] != chose_first_follower[1], "both seeds chose the same follower");
 
     let pids = cluster.pids()?;
     let results = cluster.prepared.directory().join("results");
@@ -227,7 +240,10 @@ fn every_kind_of_failover_has_its_own_fault_and_causes_no_errors() -> Result<()>
     // Each of the two charts shades each round.
     ensure!(fs::read_to_string(results.join("failover.svg"))?.matches(">leader ").count() == 4);
     cluster.wait_healthy()?;
-    stocks_are_untouched(&cluster)
+    stocks_are_untouched(&cluster)?;
+    let Finished { status, err, .. } = run(bazaar(&cluster, &["failover", "--how=transfer", "--all-stocks"]))?;
+    ensure!(status.success() && stocks_are_untouched(&cluster).is_err(), "no existing stock was traded: {err}");
+    Ok(())
 }
 
 /// Runs a failover during which some trades fail, because its stock is closed.

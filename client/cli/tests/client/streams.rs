@@ -149,7 +149,9 @@ async fn a_followed_log_shows_every_new_entry_until_ctrl_c() {
 
 #[tokio::test]
 async fn an_interrupted_workload_still_verifies_its_orders() {
-    for (signal, code) in [(Signal::TERM, 0), (Signal::INT, 130)] {
+    // Under nohup, the command would inherit that SIGHUP is ignored. A handler is not inherited.
+    let _handler = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::hangup()).unwrap();
+    for (signal, code) in [(Signal::TERM, 0), (Signal::INT, 130), (Signal::HUP, 130)] {
         let fake = Fake::start().await;
         let args = ["workload", "--requests", "100000000", "--clients", "1", "--prob", "1", "--output", "json"];
         let running = Running::start(&fake, &args);
