@@ -6,25 +6,24 @@ use bazaar_harness::process::binary;
 use bazaar_sim::{Fault, Options, Run};
 use clap::ValueEnum;
 
-/// With all kinds of faults.
-fn run(seed: u64) -> Run {
+fn run(seed: u64, faults: &[Fault], skips_scenarios: bool) -> Run {
     let simulator = &binary("bazaar-sim");
     let bin_dir = simulator.parent().unwrap().to_owned();
-    let options =
-        Options { seed, faults: Fault::value_variants().to_vec(), skips_scenarios: false, bin_dir, mutant: None };
+    let options = Options { seed, faults: faults.to_vec(), skips_scenarios, bin_dir, mutant: None };
     bazaar_sim::run(simulator, &options).unwrap()
 }
 
 #[test]
 #[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "needs Linux with the GNU C library")]
 fn the_same_seed_gives_the_same_trace_and_the_same_responses() {
-    let [first, again, other] = [7, 7, 8].map(run);
+    let [first, again] = [7, 7].map(|seed| run(seed, Fault::value_variants(), false));
     let history = |run: &Run| fs::read_to_string(run.directory.path().join("history.log")).unwrap();
     assert!(history(&first).lines().count() > 100, "{}", first.story);
     assert_eq!(first.story, again.story);
     assert_eq!(history(&first), history(&again));
     assert_eq!(first.trace, again.trace);
-    assert_ne!(first.trace, other.trace);
+    let [one, other] = [7, 8].map(|seed| run(seed, &[Fault::Kill], true));
+    assert_ne!(one.trace, other.trace);
 }
 
 #[test]
