@@ -82,7 +82,7 @@ Five clients look up stocks and trade after half of the lookups. They do not ret
 
 Only as a delay: \($failover.failed) of \([$failover.rounds[].clients | .lookup.count + .trade.count] | add) requests failed. While there is no leader, the frontend holds the trades. It then sends them to the new leader with the same keys, so none is executed twice.
 
-\(crashes("the leader"; .victim == .leader; "Such a crash needs an election, which starts as soon as the followers see the leader's connections close. A leader that hangs instead [takes longer to replace](networks.md#failover)."))
+\(crashes("the leader"; .victim == .leader; "Such a crash needs an election, which starts as soon as the followers see the leader's connections close. The rounds below tell its pause apart from other delays. A leader that hangs instead [takes longer to replace](networks.md#failover)."))
 
 \(crashes("a follower"; .victim != .leader; "The leader and the other follower are still a quorum, so nothing has to wait for an election."))
 
