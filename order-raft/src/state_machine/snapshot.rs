@@ -113,6 +113,14 @@ impl Generations {
         Ok(this)
     }
 
+    /// Makes the path to the current generation durable. Call this after opening the database: RocksDB creates a missing
+    /// directory, but syncs only the names inside it.
+    pub fn sync_names(&self) -> Result<()> {
+        let sync = |directory: &Path| fs::File::open(directory)?.sync_all();
+        let synced = sync(&self.state).and_then(|()| sync(self.state.parent().expect("it is in the data directory")));
+        synced.with_context(|| format!("cannot sync {}", self.state.shown()))
+    }
+
     /// Finds the newest checkpoint. Call this after opening the database: both share files through hard links, and
     /// database corruption must be reported first.
     pub fn find_newest_checkpoint(&self) -> Result<()> {

@@ -8,7 +8,9 @@ use bazaar_harness::{
     refusal::{check_error, check_reason},
     wait_until,
 };
+use bazaar_order_raft::state_machine::snapshot::stored_position;
 use bazaar_protocol::ErrorKind;
+use rand::{SeedableRng, rngs::StdRng};
 
 use super::{SMALL_SNAPSHOTS, check_the_rest, trade, trade_until_exit};
 
@@ -154,6 +156,23 @@ async fn a_follower_that_cannot_sync_its_log_exits_and_can_be_restarted() -> Res
 #[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "needs Linux with glibc")]
 async fn a_leader_that_cannot_sync_its_log_exits_and_can_be_restarted() -> Result<()> {
     fail_syncs(true).await
+}
+
+#[tokio::test]
+#[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "needs Linux with glibc")]
+async fn the_first_state_of_a_replica_survives_a_power_failure() -> Result<()> {
+    let mut cluster = Cluster::prepare(SMALL_SNAPSHOTS)?;
+    cluster.load_shim()?;
+    cluster.launch_all().await?;
+    let id = cluster.leader().await?;
+    let (name, data) = (Name::Replica(id), cluster.data(Name::Replica(id)));
+    trade(&cluster, "200").await?;
+    // A snapshot flushes the state.
+    snapshot_beyond(&cluster, id, 0).await?;
+    cluster.kill(name);
+    cluster.shim()?.cut_power(name, &data, true, &mut StdRng::seed_from_u64(1))?;
+    ensure!(stored_position(&data)?.is_some_and(|applied| applied.index > 0), "the state is empty");
+    Ok(())
 }
 
 /// Waits until a replica has a snapshot beyond this log index.
