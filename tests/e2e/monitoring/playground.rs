@@ -351,6 +351,13 @@ async fn a_second_click_reaches_neither_another_button_nor_another_process() -> 
         ensure!(page.eval(PLACES).await? == places, "the buttons have moved after '{verb}'");
     }
     page.wait_for_text("#banner", "Healthy").await?;
+    // Right after a kill, a process can be gone although its last health check has succeeded. It then has no commands.
+    let pid_file = playground.local.data().join(format!("run/replica-{}.pid", follower.as_str().context("no id")?));
+    let pid = fs::read(&pid_file)?;
+    fs::remove_file(&pid_file)?;
+    playground.offers("").await?;
+    fs::write(&pid_file, pid)?;
+    playground.offers("kill pause restart isolate").await?;
     let state = page.eval("[commands, document.querySelector('#controls').dataset.process]").await?;
     ensure!(state == json!([2, follower]), "commands and selected process: {state}");
     page.move_pointer_away().await?;

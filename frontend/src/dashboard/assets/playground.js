@@ -108,7 +108,7 @@ let resultTimer;
 // The frontend runs one command at a time.
 let isBusy = false;
 
-const verbsOf = (node) => node.dataset.verbs.split(" ");
+const verbsOf = (node) => node.dataset.verbs?.split(" ") ?? [];
 const nameOf = (node) => node.querySelector(".name").textContent;
 
 // The command that ends the fault of a process; undefined if it has none.
@@ -123,7 +123,9 @@ const INVITATION = "Kill the leader to see an election, or select another proces
 
 // This runs after each update of the banner and the diagram too, which removes what is set here.
 export function showControls() {
-  const nodes = [...document.querySelectorAll(".playground.may-trade #part-cluster [data-verbs]")];
+  // A process stays selected while it has no commands, as between a kill and the next health check.
+  const processes = [...document.querySelectorAll(".playground.may-trade #part-cluster [data-node]")];
+  const nodes = processes.filter((node) => node.dataset.verbs);
   const isChosen = (node) => node.dataset.node === chosenProcess;
   const faulty = nodes.filter(cureOf);
   // When faults come or go, the selection moves to a process that needs help, or else back to the leader.
@@ -135,7 +137,7 @@ export function showControls() {
   const controls = byId("controls");
   const isAimedAt = (node) =>
     node.dataset.node === controls.dataset.process && controls.matches(":hover, :has(:focus-visible)");
-  const current = nodes.find(isAimedAt) ?? nodes.find(isChosen) ?? faulty[0] ?? leader ?? nodes[0];
+  const current = processes.find(isAimedAt) ?? processes.find(isChosen) ?? faulty[0] ?? leader ?? nodes[0];
   if (!current) return;
   for (const node of nodes) node.ariaPressed = String(node === current);
   // The server decides this, as it does the next step.
