@@ -1,6 +1,7 @@
 //! `bazaar tour` and `bazaar failover`.
 
 use std::{
+    collections::BTreeSet,
     fs::{self, File},
     io::Write,
     process::{Command, Stdio},
@@ -117,8 +118,9 @@ fn in_terminal(command: &Command) -> Result<Running> {
 #[tokio::test]
 async fn in_another_kind_of_cluster_the_user_kills_and_starts_the_replicas() -> Result<()> {
     let mut cluster = Cluster::start().await?;
-    let skipped = cluster.run_bazaar("skipped", &["tour", "--yes"]).await?;
+    let skipped = cluster.run_bazaar("skipped", &["tour", "--yes", "--all-stocks"]).await?;
     ensure!(skipped.contains("== 3 to 6 of 7: skipped") && !skipped.contains("FAIL"), "{skipped}");
+    ensure!(skipped.contains(" buy ") && !skipped.contains("demo-"), "no existing stock was traded: {skipped}");
 
     let mut command = Command::new(binary("bazaar"));
     command.args(["tour", "--url", &cluster.url(), "--config"]).arg(cluster.config());
@@ -281,7 +283,10 @@ async fn a_failover_restores_its_victim_even_after_failed_trades_or_an_interrupt
     ensure!(status.code() == Some(1) && err.contains("failed request"), "{status}: {err}");
     check_reason(&out, "! cannot trade demo-")?;
     let kept = err.split_once("the acknowledged orders are in ").and_then(|(_, rest)| rest.lines().next());
-    ensure!(!fs::read(kept.context("the records are not named")?)?.is_empty());
+    let records = fs::read_to_string(kept.context("the records are not named")?)?;
+    // Each client has its own random part in its keys.
+    let clients = BTreeSet::from_iter(records.split("workload-").skip(1).map(|key| key.split('-').next()));
+    ensure!((1..=2).contains(&clients.len()), "two clients were asked for: {clients:?}");
     cluster.wait_healthy()?;
 
     let has_paused_process = || {
