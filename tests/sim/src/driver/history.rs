@@ -50,6 +50,8 @@ pub(super) struct Truth {
     following: Vec<(u64, Duration)>,
     /// When a link was cut in a scenario that has no period of faults, because no request may fail in it.
     pub(super) harmless_cut: Option<Duration>,
+    /// When a replica got back its data from before it was replaced.
+    pub(super) old_machines: Vec<(u64, Duration)>,
 }
 
 impl Truth {
@@ -205,6 +207,7 @@ fn check_entry(faults: &Faults<'_>, entry: &Entry) -> Result<()> {
             let is_refuted = entry.kind == Kind::LostQuorum && seen.is_some() && is_plain_between(from, middle.end);
             ensure!(!is_refuted, "the replica followed a leader meanwhile: {seen:?}");
         }
+        Kind::Repair if truth.old_machines.iter().any(|(id, at)| entry.replicas.contains(id) && *at <= to) => {}
         Kind::Repair | Kind::ReadError => ensure!(!is_plain_until(to), "no fault had touched a disk"),
         Kind::Members => {
             let is_explained = was_injected(Fault::Members) || was_injected(Fault::NewMachine) || !is_plain_until(to);

@@ -58,6 +58,7 @@ impl Injection<'_> {
             let _down = self.cluster.stop(node, Signal::Kill).await?;
             fs::remove_dir_all(node.data())?;
             fs::rename(old, node.data())?;
+            self.cluster.truth.borrow_mut().old_machines.push((node.host().0.into(), self.context.now()));
             self.cluster.shim.sync_all(node, &node.data())?;
         }
         Ok(())

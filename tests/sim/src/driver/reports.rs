@@ -70,8 +70,14 @@ pub(super) async fn confirms_a_transfer_from_a_slow_disk(cluster: &Cluster<'_>) 
     cluster.context.tell(format_args!("{leader} has a slow disk; transferring leadership to replica {successor}"));
     Call::Set(leader.host(), Setting::SyncTime(Duration::from_secs(2))).send().await?;
     let (code, output) = bazaar(cluster.context, &format!("members transfer {successor}")).await?;
-    ensure!(code == 0, "the leadership transfer failed: {output}");
-    cluster.context.count("transfers from slow disks", 1);
+    if code == 0 {
+        cluster.context.count("transfers from slow disks", 1);
+    } else {
+        // RocksDB can hold its lock during one of the slow fsyncs (ADR 0036). An election then comes first.
+        let winner = find_leader(cluster).await.map(|(node, _)| node.host().0);
+        let is_true = winner.is_some_and(|id| output.contains(&format!("replica {id} was elected instead")));
+        ensure!(is_true, "the leadership transfer failed: {output}");
+    }
     Call::Set(leader.host(), Setting::SyncTime(HEALTHY_SYNC)).send().await.map(drop)
 }
 
