@@ -151,7 +151,7 @@ fn prepare(source: &Source) -> Result<Outgoing, ApiFailure> {
     })?;
     // Verify the checkpoint first. The archive's checksums are computed from the files as they are, so a corrupt file
     // would go unnoticed until a restore fails.
-    if let Err(fault) = StateDb::verify(&checkpoint.path) {
+    if let Err(fault) = StateDb::verify_for_sending(&checkpoint.path) {
         if fault.is_untrusted() {
             source.state.note_old_corruption(fault.clone());
         }

@@ -1,6 +1,11 @@
 //! Creates and verifies checkpoints: frozen copies of the state database. `snapshot.rs` decides where they are kept.
 
-use std::{path::Path, sync::Once};
+use std::{
+    fs::{self, File},
+    io,
+    path::Path,
+    sync::Once,
+};
 
 use anyhow::{Context, Result};
 use bazaar_runtime::{Shown, telemetry::process::require_space};
@@ -40,7 +45,7 @@ impl StateDb {
                 // If the copy filled the disk, the replica could not write its log and would stop.
                 require_space(&self.path, self.file_bytes()?)
                     .with_context(|| format!("cannot create the checkpoint {}", path.shown()))?;
-                self.copy_rows(path).inspect_err(|_| drop(std::fs::remove_dir_all(path)))
+                self.copy_rows(path).inspect_err(|_| drop(fs::remove_dir_all(path)))
             }
             other => other.map_err(Fault::from),
         };
@@ -67,6 +72,20 @@ impl StateDb {
         Ok(())
     }
 
+    /// Like [`Self::verify`], for a checkpoint that is about to be sent. That reads every byte of its files, including
+    /// those that RocksDB never needs. A failed read must be found here, because only this one leads to a repair.
+    pub fn verify_for_sending(path: &Path) -> Result<(), Fault> {
+        Self::verify(path)?;
+        // The sender reports all other errors, such as a checkpoint that was deleted.
+        for file in fs::read_dir(path).into_iter().flatten().flatten().map(|entry| entry.path()) {
+            let read = File::open(&file).and_then(|mut opened| io::copy(&mut opened, &mut io::sink()));
+            if let Some(fault) = read.err().map(|error| Fault::of_read(&file, error)).filter(Fault::is_unreadable) {
+                return Err(fault);
+            }
+        }
+        Ok(())
+    }
+
     /// Reads all of a checkpoint to verify its checksums. A checkpoint that was deleted as a whole counts as success.
     pub fn verify(path: &Path) -> Result<(), Fault> {
         let read_all = || -> Result<(), Fault> {
@@ -81,7 +100,7 @@ impl StateDb {
         };
         // An old checkpoint can be deleted at any time. Its directory is then gone, or empty because opening has
         // created it again.
-        let is_deleted = || matches!(path.try_exists(), Ok(false)) || std::fs::remove_dir(path).is_ok();
+        let is_deleted = || matches!(path.try_exists(), Ok(false)) || fs::remove_dir(path).is_ok();
         match read_all() {
             Err(fault) if !is_deleted() => {
                 let verdict =

@@ -222,7 +222,7 @@ impl Generations {
         fs::create_dir_all(&self.snapshots).with_context(|| format!("cannot create {}", self.snapshots.shown()))?;
         db.checkpoint(&draft)?;
         if newest == Newest::Corrupt {
-            StateDb::verify(&draft)?;
+            StateDb::verify_for_sending(&draft)?;
         }
         // Entries may be applied while the checkpoint is created, so read the position from the checkpoint.
         let position = StateDb::position_in(&draft)?;

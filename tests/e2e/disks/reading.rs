@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use bazaar_harness::{
     Cluster, Name,
     cluster::{REPLICAS, cold::OLD_ORDERS},
@@ -13,7 +13,7 @@ use bazaar_harness::{
 };
 use bazaar_protocol::ErrorKind;
 
-use super::{largest, orders_table, repaired, trade};
+use super::{SMALL_SNAPSHOTS, largest, orders_table, purged, repaired, trade};
 
 /// A repair never starts sooner after a read has failed, however fast the machine is.
 const BAD_BLOCK_AFTER: Duration = Duration::from_secs(5);
@@ -133,6 +133,43 @@ async fn a_block_that_stays_unreadable_is_repaired() -> Result<()> {
     ensure!(reason.contains("While pread"), "{reason}");
     let records = trade(&cluster, "20").await?;
     cluster.check(Some(&records)).await.map(drop)
+}
+
+#[tokio::test]
+async fn a_leader_that_cannot_read_a_file_that_only_its_snapshot_needs_is_repaired() -> Result<()> {
+    let settings = format!("{SMALL_SNAPSHOTS}\nraft.unreadable_repair_delay_ms = {}", BAD_BLOCK_AFTER.as_millis());
+    let mut cluster = Cluster::prepare(&settings)?;
+    cluster.load_shim()?;
+    cluster.launch_all().await?;
+    // The file gets a new number, so the one that the repair fetches has another name.
+    cluster.stop(Name::Replica(3)).await?;
+    cluster.restart(Name::Replica(3)).await?;
+    cluster.transfer(3).await?;
+    cluster.kill(Name::Replica(1));
+    let records = trade(&cluster, "150").await?;
+    purged(&cluster, 3).await?;
+    // RocksDB never reads this file, but each checkpoint has a hard link to it.
+    let state = files(&cluster.data(Name::Replica(3)).join("state"))?;
+    let names = state.iter().filter_map(|file| file.file_name()?.to_str());
+    let options = names.filter(|name| name.starts_with("OPTIONS-")).max().context("no file of options")?;
+    cluster.set_reads(&[3], Reads::Fail(options))?;
+    cluster.launch(Name::Replica(1))?;
+    let moved = cluster.data(Name::Replica(3)).join("corrupt-1/CORRUPT");
+    bazaar_harness::wait_until("the state is set aside", || async { moved.exists().then_some(()) }).await?;
+    cluster.set_reads(&[3], Reads::Work)?;
+    let reason = repaired(&cluster, 3, 1).await?;
+    ensure!(reason.contains(options), "{reason}");
+    cluster.check(Some(&records)).await.map(drop)
+}
+
+#[tokio::test]
+async fn a_backup_reports_an_unreadable_file_that_rocksdb_never_reads() -> Result<()> {
+    let cluster = Cluster::start_cold().await?;
+    cluster.set_reads(&[1], Reads::Fail("/OPTIONS-"))?;
+    cluster.wait_backup_refused(1, ErrorKind::Internal, "Input/output error").await?;
+    cluster.wait_status("replica 1 cannot read some of its data from its disk").await?;
+    cluster.set_reads(&[1], Reads::Work)?;
+    cluster.wait_healthy_without_repair().await
 }
 
 #[tokio::test]
