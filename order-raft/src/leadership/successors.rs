@@ -28,18 +28,19 @@ pub(crate) struct Voter {
 
 impl Voter {
     fn can_lead(&self) -> bool {
-        self.lag_entries.is_some_and(|lag| lag <= LAG_ENTRIES_MAX) && self.is_fit && !self.is_unreachable
+        self.lag_entries.is_some_and(|lag| lag <= LAG_ENTRIES_MAX) && self.is_fit
     }
 
     /// Whether a transfer that is merely preferred would last.
     fn would_stay(&self) -> bool {
-        self.can_lead() && !self.has_hung
+        self.can_lead() && !self.is_unreachable && !self.has_hung
     }
 }
 
-/// For a leader with a sick disk: the highest id among the voters that can lead.
+/// For a leader with a sick disk: the highest id among the voters that can lead. One that frontends have failed to reach
+/// comes last, but is not ruled out, because the network may have recovered long ago.
 pub(crate) fn healthy(voters: impl Iterator<Item = Voter>) -> Option<RaftId> {
-    voters.filter(Voter::can_lead).map(|voter| voter.id).max()
+    voters.filter(Voter::can_lead).max_by_key(|voter| (!voter.is_unreachable, voter.id)).map(|voter| voter.id)
 }
 
 /// For a configuration that prefers the highest id: the best voter with a higher id than the `leader`.
@@ -101,6 +102,14 @@ mod tests {
             assert_eq!(chosen.map(|id| id.unwrap().replica), expected, "{situation}");
         }
         assert_eq!(preferred([voter(1), voter(2)].into_iter(), RaftId::initial(3)), None);
+    }
+
+    #[test]
+    fn only_a_sick_disk_is_a_reason_to_try_a_voter_that_frontends_have_failed_to_reach() {
+        let voters = || [2, 3].map(|replica| Voter { is_unreachable: true, ..voter(replica) }).into_iter();
+        assert_eq!(healthy(voters()), Some(RaftId::initial(3)));
+        assert_eq!(preferred(voters(), RaftId::initial(1)), None);
+        assert_eq!(closest(voters()), None);
     }
 
     #[test]

@@ -376,6 +376,8 @@ async fn a_leader_whose_reads_hang_says_so_and_resigns_for_a_follower_whose_disk
         let status = || replica.view.peers.get(stalled.id).status();
         wait_until("the leader knows", || status().is_some_and(|status| status.disk_wait() > READ_WAIT_MAX)).await;
         assert!(!status().unwrap().is_corrupt);
+        // An earlier network fault is no reason to keep a leader that hangs.
+        replica.frontends.note_unreachable(cluster.followers[0].id, std::time::Instant::now());
 
         let _hung = hang(waits(replica));
         let successor = || {
