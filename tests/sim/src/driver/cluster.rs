@@ -27,7 +27,7 @@ use tokio::{
 use super::{Context, Fault, history::Truth};
 use crate::{
     kernel::call::{Call, Exit, Host, Program, Signal},
-    shim::Shim,
+    shim::{Effect, Shim},
 };
 
 pub(super) const FRONTENDS: [Node; 2] = [Node::Frontend(1), Node::Frontend(2)];
@@ -220,13 +220,18 @@ impl<'a> Cluster<'a> {
             let running = supervised.running.lock().await;
             supervised.is_stopping.set(false);
             let started = self.context.now();
-            let exit = self.program(node, is_first)?.run().await?;
+            let program = self.program(node, is_first)?;
+            let bad_reads = self.shim.hits(node, Effect::BadBlockRead)?;
+            let exit = program.run().await?;
+            let has_hit_bad_block = self.shim.hits(node, Effect::BadBlockRead)? > bad_reads;
             is_first = false;
             drop(running);
             self.truth.borrow_mut().note_exit(node, self.context.now(), exit);
             match exit {
                 Exit::Killed => {}
                 Exit::Code(0) if supervised.is_stopping.get() => {}
+                // A replica that has been told to stop does not restart itself to wait for its disk.
+                Exit::Code(DISK_FAILED) if supervised.is_stopping.get() && has_hit_bad_block => {}
                 Exit::Code(code @ (1 | DISK_FAILED))
                     if self.context.now() < supervised.may_exit_until.get()
                         || started < supervised.had_errors_until.get() =>
