@@ -216,17 +216,20 @@ impl<'a> Cluster<'a> {
     pub(super) async fn supervise(&self, node: Node) -> Result<()> {
         let supervised = &self.supervised[&node];
         let mut is_first = node != self.spare;
+        let log_file = format!("{node}.log");
         loop {
             let running = supervised.running.lock().await;
             supervised.is_stopping.set(false);
             let started = self.context.now();
             let program = self.program(node, is_first)?;
             let bad_reads = self.shim.hits(node, Effect::BadBlockRead)?;
+            let logged = fs::metadata(&log_file).map_or(0, |log| log.len() as usize);
             let exit = program.run().await?;
+            let log = fs::read_to_string(&log_file)?;
             let has_hit_bad_block = self.shim.hits(node, Effect::BadBlockRead)? > bad_reads;
             is_first = false;
             drop(running);
-            self.truth.borrow_mut().note_exit(node, self.context.now(), exit);
+            self.truth.borrow_mut().note_exit(node, self.context.now(), exit, &log[logged..]);
             match exit {
                 Exit::Killed => {}
                 Exit::Code(0) if supervised.is_stopping.get() => {}
@@ -243,7 +246,6 @@ impl<'a> Cluster<'a> {
                     sleep(node.unit_time("RestartSec")).await;
                 }
                 _ => {
-                    let log = fs::read_to_string(format!("{node}.log"))?;
                     let last_line = log.lines().last().unwrap_or_default();
                     bail!("{node} {exit}, and no fault explains it; last log line: {last_line}");
                 }

@@ -44,6 +44,8 @@ const QUORUM_MARGIN: Duration = Duration::from_millis(500);
 pub(super) struct Truth {
     /// When the process of a replica ended, and whether that was a clean stop.
     exits: Vec<(u64, Duration, bool)>,
+    /// Those of the exits that came before the replica had started. Such a run may leave no record.
+    early_exits: BTreeSet<(u64, Duration)>,
     /// The leader of each term in which one was seen.
     leaders: BTreeMap<u64, u64>,
     /// When a replica was seen to follow a leader.
@@ -55,9 +57,13 @@ pub(super) struct Truth {
 }
 
 impl Truth {
-    pub(super) fn note_exit(&mut self, node: Node, now: Duration, exit: Exit) {
+    /// `output` is what this run of the process has logged.
+    pub(super) fn note_exit(&mut self, node: Node, now: Duration, exit: Exit, output: &str) {
         if let Node::Replica(id) = node {
             self.exits.push((id.into(), now, exit == Exit::Code(0)));
+            if !output.contains("replica started") {
+                self.early_exits.insert((id.into(), now));
+            }
         }
     }
 
@@ -181,7 +187,8 @@ fn check_entry(faults: &Faults<'_>, entry: &Entry) -> Result<()> {
             for &id in &entry.replicas {
                 // The ends that this start can have followed. Only one of several starts has the time of their entry.
                 let to = if entry.replicas.len() > 1 { now } else { to };
-                let last_before = exits(id).map(|(at, _)| at).rfind(|at| *at < from).unwrap_or_default();
+                let mut recorded = exits(id).map(|(at, _)| at).filter(|at| !truth.early_exits.contains(&(id, *at)));
+                let last_before = recorded.rfind(|at| *at < from).unwrap_or_default();
                 let mut ends = exits(id).filter(|(at, _)| (last_before..=to).contains(at));
                 let fits = ends.any(|(_, is_clean)| is_clean == (entry.kind == Kind::Restart));
                 // A sick disk can lose the record of a stop or of a whole run, delay a stop until SIGKILL, or make a
