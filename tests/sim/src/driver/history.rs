@@ -178,8 +178,13 @@ fn check_entry(faults: &Faults<'_>, entry: &Entry) -> Result<()> {
     let beginnings = periods.iter().map(|it| it.began).chain(truth.harmless_cut);
     let first_fault = beginnings.chain(truth.exits.iter().map(|it| it.1)).min().unwrap_or(now);
     let lasted = Duration::from_millis(entry.duration_ms.unwrap_or(0));
-    // The duration of an election ends with its record, and the others begin with theirs.
-    let room = if entry.kind == Kind::Election { to.saturating_sub(first_fault) } else { now.saturating_sub(from) };
+    let room = match entry.kind {
+        // It ends with its record.
+        Kind::Election => to.saturating_sub(first_fault),
+        // A leader records a silence after a second, or later if it is frozen meanwhile.
+        Kind::LostContact => now.saturating_sub(first_fault),
+        _ => now.saturating_sub(from),
+    };
     ensure!(lasted.mul_f64(1.0 - DRIFT_MAX) <= room, "it lasts for longer than is possible");
 
     match entry.kind {
