@@ -226,6 +226,10 @@ impl<'a> Cluster<'a> {
             let logged = fs::metadata(&log_file).map_or(0, |log| log.len() as usize);
             let exit = program.run().await?;
             let log = fs::read_to_string(&log_file)?;
+            let last_line = log.lines().last().unwrap_or_default();
+            // After a full disk, closing RocksDB waits for its recovery, and so for any slow fsync that follows.
+            let has_met_full_disk =
+                started < supervised.may_exit_until.get() && last_line.contains("No space left on device");
             let has_hit_bad_block = self.shim.hits(node, Effect::BadBlockRead)? > bad_reads;
             is_first = false;
             drop(running);
@@ -237,6 +241,7 @@ impl<'a> Cluster<'a> {
                 Exit::Code(DISK_FAILED) if supervised.is_stopping.get() && has_hit_bad_block => {}
                 Exit::Code(code @ (1 | DISK_FAILED))
                     if self.context.now() < supervised.may_exit_until.get()
+                        || has_met_full_disk
                         || started < supervised.had_errors_until.get() =>
                 {
                     self.context.tell(format_args!("{node} {exit}"));
@@ -245,10 +250,7 @@ impl<'a> Cluster<'a> {
                     self.context.count("exits after disk errors", 1);
                     sleep(node.unit_time("RestartSec")).await;
                 }
-                _ => {
-                    let last_line = log.lines().last().unwrap_or_default();
-                    bail!("{node} {exit}, and no fault explains it; last log line: {last_line}");
-                }
+                _ => bail!("{node} {exit}, and no fault explains it; last log line: {last_line}"),
             }
         }
     }
