@@ -72,7 +72,9 @@ pub(super) fn check_errors(faults: &Faults<'_>, started: Duration, healed: Optio
                 faults.context.count("errors 507", 1);
             }
             Some(503 | 504) => {
-                ensure!(is_in_outage, "no fault explains the error at {exchange}");
+                // A packet that is still on its way when the cluster is healthy can cost the catalog its lease.
+                let is_suspended = is_to_catalog(exchange) && is_during(&[Fault::Loss, Fault::Delay]);
+                ensure!(is_in_outage || is_suspended, "no fault explains the error at {exchange}");
                 // The frontend's clock can be 4 % fast.
                 let has_waited = ended - began >= faults.cluster.deadline.mul_f64(0.95);
                 let is_allowed = has_waited || !is_retried(exchange) || is_during(&[Fault::Stop]);
@@ -94,5 +96,9 @@ pub(super) fn check_errors(faults: &Faults<'_>, started: Duration, healed: Optio
 
 /// Whether a frontend must hold this request until there is a leader. Lookups have a shorter timeout.
 fn is_retried(exchange: &Exchange) -> bool {
-    !exchange.url.as_str().starts_with(&Node::Catalog.url()) && !exchange.url.path().starts_with("/stocks")
+    !is_to_catalog(exchange) && !exchange.url.path().starts_with("/stocks")
+}
+
+fn is_to_catalog(exchange: &Exchange) -> bool {
+    exchange.url.as_str().starts_with(&Node::Catalog.url())
 }
