@@ -26,7 +26,6 @@ use crate::{
         data_dir::{DATA_FORMAT, DATA_KIND, LOG_DIRECTORY, Part, has_lost_marker, recorded_fault},
         fault::Fault,
         log_store::{LogOwner, LogStore},
-        types::RaftId,
     },
     replica::start::{Stores, start},
     startup::{
@@ -255,7 +254,7 @@ async fn open_state(
     let state = opened.map_or_else(|| ReplicatedState::open(data), Ok)?;
     check_state_reaches_log(&state, log, data)?;
     let position = state.summary().position;
-    if is_successor_in(&position, identity.raft_id(), config, log) {
+    if is_successor_in(&position, identity, config, log) {
         // Stop here for a repair. The periodic comparison with the other replicas would not detect the stale copy,
         // because it looks for this replica among the members in the state.
         log.fail(Fault::corrupt("its data directory is an old copy that predates its replacement"));
@@ -276,8 +275,13 @@ async fn open_state(
 }
 
 /// Whether this replica has been replaced, according to a state that is newer than its log. That is the case if the
-/// state's membership does not include `id`, but has another incarnation with the same number and address.
-fn is_successor_in(state: &LastApplied, id: RaftId, config: &ClusterConfig, log: &LogStore) -> bool {
+/// state's membership does not include it, but has another incarnation with the same number and address.
+fn is_successor_in(state: &LastApplied, identity: &Identity, config: &ClusterConfig, log: &LogStore) -> bool {
+    // No leader has reached this replica since it gave up its log, so that other incarnation is its predecessor.
+    if identity.rejoins && log.bounds().last.is_none() && !log.vote().is_some_and(|vote| vote.is_committed()) {
+        return false;
+    }
+    let id = identity.raft_id();
     let end = log.bounds().last.or(log.bounds().purged);
     let address = config.replica(id.replica).ok().map(|replica| replica.peers.to_string());
     // The three conditions: the state is ahead of the log, `id` is not a member, and another member has its place.
@@ -338,7 +342,38 @@ fn check_state_reaches_log(state: &ReplicatedState, log: &LogStore, data: &Path)
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
+    use openraft::storage::RaftLogStorage;
+
     use super::*;
+    use crate::raft::{
+        log_store::test_entries::log_id,
+        types::{Member, RaftId, StoredMembership, Vote},
+    };
+
+    #[tokio::test]
+    async fn a_replica_that_waits_to_rejoin_does_not_take_its_predecessor_for_a_successor() {
+        let directory = tempfile::tempdir().unwrap();
+        let data = directory.path();
+        Identity::create_rejoining(data, 1, "c".parse().unwrap()).unwrap();
+        let identity = Identity::peek(data).unwrap();
+        let mut log = LogStore::open(&data.join(LOG_DIRECTORY), |_| {}).unwrap();
+        log.continue_after(log_id(1, 10), identity.raft_id()).await.unwrap();
+
+        // A repair of the state then fetches a newer one, which lists another incarnation.
+        let config = ClusterConfig::parse(include_str!("../../../config/cluster.toml")).unwrap();
+        let other = RaftId::initial(1);
+        let member = Member { peers: config.replica(1).unwrap().peers.to_string(), ..Member::default() };
+        let members = openraft::Membership::new(vec![[other].into()], BTreeMap::from([(other, member)])).unwrap();
+        let state = LastApplied { last_applied: Some(log_id(1, 20)), membership: StoredMembership::new(None, members) };
+        assert!(!is_successor_in(&state, &identity, &config, &log));
+
+        let founder = Identity { rejoins: false, ..identity.clone() };
+        assert!(is_successor_in(&state, &founder, &config, &log), "it has no predecessor");
+        log.save_vote(&Vote::new_committed(2, RaftId::initial(2))).await.unwrap();
+        assert!(is_successor_in(&state, &identity, &config, &log), "a leader had admitted it");
+    }
 
     /// The startup checks would not find the bad block, and the replica would restart each time that it reached it.
     #[tokio::test]
