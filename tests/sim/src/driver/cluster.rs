@@ -227,9 +227,9 @@ impl<'a> Cluster<'a> {
             let exit = program.run().await?;
             let log = fs::read_to_string(&log_file)?;
             let last_line = log.lines().last().unwrap_or_default();
-            // After a full disk, closing RocksDB waits for its recovery, and so for any slow fsync that follows.
-            let has_met_full_disk =
-                started < supervised.may_exit_until.get() && last_line.contains("No space left on device");
+            // A replica closes its databases before it exits, and so waits for any slow fsync that follows the fault.
+            let has_met_broken_disk = started < supervised.may_exit_until.get()
+                && ["No space left on device", "IO error: While fsync"].iter().any(|error| last_line.contains(error));
             let has_hit_bad_block = self.shim.hits(node, Effect::BadBlockRead)? > bad_reads;
             is_first = false;
             drop(running);
@@ -241,7 +241,7 @@ impl<'a> Cluster<'a> {
                 Exit::Code(DISK_FAILED) if supervised.is_stopping.get() && has_hit_bad_block => {}
                 Exit::Code(code @ (1 | DISK_FAILED))
                     if self.context.now() < supervised.may_exit_until.get()
-                        || has_met_full_disk
+                        || has_met_broken_disk
                         || started < supervised.had_errors_until.get() =>
                 {
                     self.context.tell(format_args!("{node} {exit}"));
