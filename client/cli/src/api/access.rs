@@ -3,7 +3,7 @@
 //! Flags take precedence over the configuration. Without flags, the certificates come from `[tls]` in `cluster.toml`,
 //! and the token comes from the operator's bundle, the directory that `bazaar setup` writes for the operator.
 
-use std::path::Path;
+use std::{path::Path, thread::sleep, time::Duration};
 
 use anyhow::{Result, bail};
 use bazaar_protocol::{
@@ -105,13 +105,27 @@ impl AccessArgs {
             _ => bail!(CliError::new(Exit::Usage, "--certificate and --certificate-key must be given together")),
         };
         match self.ca.clone().or(in_config.map(|tls| tls.ca)) {
-            Some(ca) => Connector::load(ca, certified_key),
+            Some(ca) => load_despite_renewal(|| Connector::load(ca.clone(), certified_key.clone())),
             None if certified_key.is_some() => {
                 bail!(CliError::new(Exit::Usage, "--certificate also needs --ca, the CA to trust"))
             }
             None => Ok(Connector::default()),
         }
     }
+}
+
+/// Calls `load` again for up to two seconds while the key does not match the certificate. A renewal replaces the two
+/// files one after the other, and a command that starts in between must not fail.
+fn load_despite_renewal(load: impl Fn() -> Result<Connector>) -> Result<Connector> {
+    for _ in 0..40 {
+        match load() {
+            Err(error) if matches!(error.downcast_ref(), Some(rustls::Error::InconsistentKeys(_))) => {
+                sleep(Duration::from_millis(50));
+            }
+            loaded => return loaded,
+        }
+    }
+    load()
 }
 
 /// Reads the configuration as a server would, which means that environment variables can override its security

@@ -1,6 +1,6 @@
 //! `bazaar certs` on a directory of files.
 
-use std::fs;
+use std::{fs, io::Write as _, process::Command, thread};
 
 use bazaar_runtime::security::tls::hosts::names_of;
 use rcgen::{CertificateParams, KeyPair, date_time_ymd};
@@ -80,4 +80,27 @@ async fn a_renewal_replaces_no_key_if_one_is_a_directory() {
     let before = keys();
     ended(&cluster.run("certs renew").await, 1, "replica-3.key is a directory");
     assert_eq!(keys(), before);
+}
+
+#[tokio::test]
+async fn a_command_that_starts_halfway_through_a_renewal_waits_for_the_new_certificate() {
+    let cluster = Scripted::start().await;
+    ended(&cluster.run("certs init").await, 0, "");
+    let (certificate, new) = (cluster.path("certs/operator.pem"), cluster.path("certs/operator.pem.new"));
+    let old = fs::read(&certificate).unwrap();
+    ended(&cluster.run("certs renew").await, 0, "");
+    fs::rename(&certificate, &new).unwrap();
+    let line = "stocks --ca certs/ca.pem --certificate certs/operator.pem --certificate-key certs/operator.key";
+    fs::write(&certificate, &old).unwrap();
+    ended(&cluster.run(line).await, 1, "operator.key does not match the certificate");
+
+    // With a pipe in its place, the renewal ends exactly when the command has opened the old certificate.
+    fs::remove_file(&certificate).unwrap();
+    assert!(Command::new("mkfifo").arg(&certificate).status().unwrap().success());
+    thread::spawn(move || {
+        let mut pipe = fs::File::options().write(true).open(&certificate).unwrap();
+        fs::rename(&new, &certificate).unwrap();
+        pipe.write_all(&old).unwrap();
+    });
+    printed(&cluster.run(line).await, 0, "GameStart");
 }
