@@ -31,13 +31,8 @@ const SCARCE_QUANTITY: u64 = LISTED_QUANTITY * 3 / 5;
 const SCARCE_TRADERS: u64 = 2;
 /// Pauses between requests. They are needed because all processes share a few CPU cores.
 const TRADE_PAUSE: Duration = Duration::from_millis(4);
-const LOOKUP_PAUSE: Duration = Duration::from_millis(4);
+pub(super) const LOOKUP_PAUSE: Duration = Duration::from_millis(4);
 pub(super) const PAUSE: Duration = Duration::from_millis(25);
-/// Pauses of the steady load: for trades and lookups, and for all other requests.
-const STEADY_PAUSE: Duration = Duration::from_millis(20);
-const RARE_PAUSE: Duration = Duration::from_millis(500);
-/// The number of orders in a batch that needs large packets.
-const LARGE_BATCH: u64 = 20;
 /// One in this many trades is resent.
 const RESEND_EVERY: u64 = 7;
 /// Distance between the first numbers of two clients, so that their keys differ.
@@ -63,17 +58,6 @@ pub(super) fn spawn_readers(endpoint: &Arc<Endpoint>, clients: &mut JoinSet<()>)
         clients.spawn(repeat(Arc::clone(endpoint), 0, LOOKUP_PAUSE, move |endpoint, _| look_up(endpoint, stock)));
     }
     clients.spawn(repeat(Arc::clone(endpoint), 0, PAUSE, list));
-}
-
-/// Starts one client that trades, one that looks up, and some that rarely send or receive larger messages.
-pub(super) fn spawn_steady(endpoint: &Arc<Endpoint>, clients: &mut JoinSet<()>) {
-    let look_up_next = |endpoint, number| look_up(endpoint, STOCKS[number as usize % STOCKS.len()]);
-    clients.spawn(repeat(Arc::clone(endpoint), 0, STEADY_PAUSE, trade));
-    clients.spawn(repeat(Arc::clone(endpoint), 0, STEADY_PAUSE, look_up_next));
-    clients.spawn(repeat(Arc::clone(endpoint), 0, RARE_PAUSE, trade_batch));
-    clients.spawn(repeat(Arc::clone(endpoint), 0, RARE_PAUSE, list));
-    clients.spawn(repeat(Arc::clone(endpoint), 0, RARE_PAUSE, page));
-    clients.spawn(repeat(Arc::clone(endpoint), 0, RARE_PAUSE, read_order));
 }
 
 /// Repeats an action with increasing numbers until the traffic stops or the action fails.
@@ -133,14 +117,6 @@ async fn trade_pair(endpoint: Arc<Endpoint>, number: u64) -> Result<()> {
     send_until_resolved(&endpoint, &PAIR.map(|stock| Order { key: key(stock), stock, side: "buy", quantity: 1 }))
         .await
         .map(drop)
-}
-
-/// Buys both stocks of the pair several times in one batch.
-async fn trade_batch(endpoint: Arc<Endpoint>, number: u64) -> Result<()> {
-    let key = |item| format!("{}/batch/{number}/{item}", endpoint.recorder.name());
-    let items = (0..LARGE_BATCH).zip(PAIR.into_iter().cycle());
-    let orders: Vec<_> = items.map(|(item, stock)| Order { key: key(item), stock, side: "buy", quantity: 1 }).collect();
-    send_until_resolved(&endpoint, &orders).await.map(drop)
 }
 
 /// Buys most of the scarce stock and sells it again. Retries some purchases, accepted or not.

@@ -1,6 +1,7 @@
 //! Load on a cluster: clients that trade and read continuously. At the end, `tests/oracle` checks every response.
 
 mod clients;
+mod control;
 mod endpoint;
 mod recorder;
 mod shop;
@@ -24,9 +25,12 @@ use reqwest::RequestBuilder;
 use tokio::{task::JoinSet, time::timeout};
 
 pub use self::endpoint::{AllowedFailures, Endpoint};
-use self::endpoint::{ClientErrors, Counter, PROGRESS_MIN, Shared};
+use self::{
+    control::Control,
+    endpoint::{ClientErrors, Counter, PROGRESS_MIN, Shared},
+};
 use crate::{
-    Cluster, Name,
+    Cluster,
     chaos::Check,
     cluster::REPLICAS,
     traffic::recorder::Recorder,
@@ -52,41 +56,27 @@ pub struct Traffic {
     long_hold: Option<shop::Basket>,
     log: Arc<CommittedLog>,
     log_copiers: JoinSet<()>,
+    /// Runs only if throughput is checked.
+    control: Option<Control>,
 }
 
 impl Traffic {
     pub fn new() -> Result<Self> {
-        Ok(Self::with_recorder(Recorder::new()?))
-    }
-
-    fn with_recorder(recorder: Recorder) -> Self {
         let shared = Shared {
-            recorder,
+            recorder: Recorder::new()?,
             errors: ClientErrors::default(),
             stopped: AtomicBool::new(false),
             pause_factor: AtomicU32::new(SHARED_PAUSE_FACTOR),
         };
-        Self {
+        Ok(Self {
             shared: Arc::new(shared),
             endpoints: Vec::new(),
             clients: JoinSet::new(),
             long_hold: None,
             log: Arc::default(),
             log_copiers: JoinSet::new(),
-        }
-    }
-
-    /// Starts a light load at every frontend. Its throughput depends on the cluster's latency, and little on free CPU
-    /// time.
-    pub fn steady(cluster: &Cluster) -> Self {
-        let mut traffic = Self::with_recorder(Recorder::with_client(cluster.client().clone()));
-        traffic.hurry();
-        for name in cluster.names().filter(|name| matches!(name, Name::Frontend(_))) {
-            let required = &[Counter::Trades, Counter::Lookups, Counter::Hits];
-            let endpoint = traffic.open(name.to_string(), cluster.url_of(name), AllowedFailures::Lost, required);
-            clients::spawn_steady(&endpoint, &mut traffic.clients);
-        }
-        traffic
+            control: None,
+        })
     }
 
     /// Shortens the pauses of all clients, for a cluster that has the machine to itself.

@@ -123,12 +123,8 @@ pub(super) struct Recorder {
 impl Recorder {
     /// Creates a recorder with an empty history and no endpoint.
     pub(super) fn new() -> Result<Self> {
-        Ok(Self::with_client(bazaar_runtime::security::tls::http_client().timeout(REQUEST_TIMEOUT).build()?))
-    }
-
-    /// Like [`Self::new`], with a client that has certificates or a token.
-    pub(super) fn with_client(client: reqwest::Client) -> Self {
-        Self { client, started: Instant::now(), history: Arc::default(), name: String::new(), url: String::new() }
+        let client = bazaar_runtime::security::tls::http_client().timeout(REQUEST_TIMEOUT).build()?;
+        Ok(Self { client, started: Instant::now(), history: Arc::default(), name: String::new(), url: String::new() })
     }
 
     /// A recorder for an endpoint, with the same history.
