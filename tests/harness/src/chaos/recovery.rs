@@ -49,7 +49,6 @@ impl Chaos {
     /// if a recovery takes too long. Tests do not call this, since they may share the machine with other work.
     pub async fn judge_speed(&mut self) -> Result<()> {
         self.traffic.wait_trades_and_lookups().await?;
-        self.traffic.add_control()?;
         self.healthy_rates = Some(self.traffic.rates().await);
         Ok(())
     }

@@ -31,7 +31,7 @@ const SCARCE_QUANTITY: u64 = LISTED_QUANTITY * 3 / 5;
 const SCARCE_TRADERS: u64 = 2;
 /// Pauses between requests. They are needed because all processes share a few CPU cores.
 const TRADE_PAUSE: Duration = Duration::from_millis(4);
-pub(super) const LOOKUP_PAUSE: Duration = Duration::from_millis(4);
+const LOOKUP_PAUSE: Duration = Duration::from_millis(4);
 pub(super) const PAUSE: Duration = Duration::from_millis(25);
 /// One in this many trades is resent.
 const RESEND_EVERY: u64 = 7;

@@ -1,7 +1,6 @@
 //! Load on a cluster: clients that trade and read continuously. At the end, `tests/oracle` checks every response.
 
 mod clients;
-mod control;
 mod endpoint;
 mod recorder;
 mod shop;
@@ -25,10 +24,7 @@ use reqwest::RequestBuilder;
 use tokio::{task::JoinSet, time::timeout};
 
 pub use self::endpoint::{AllowedFailures, Endpoint};
-use self::{
-    control::Control,
-    endpoint::{ClientErrors, Counter, PROGRESS_MIN, Shared},
-};
+use self::endpoint::{ClientErrors, Counter, PROGRESS_MIN, Shared};
 use crate::{
     Cluster,
     chaos::Check,
@@ -56,8 +52,6 @@ pub struct Traffic {
     long_hold: Option<shop::Basket>,
     log: Arc<CommittedLog>,
     log_copiers: JoinSet<()>,
-    /// Runs only if throughput is checked.
-    control: Option<Control>,
 }
 
 impl Traffic {
@@ -75,7 +69,6 @@ impl Traffic {
             long_hold: None,
             log: Arc::default(),
             log_copiers: JoinSet::new(),
-            control: None,
         })
     }
 

@@ -9,40 +9,33 @@ use std::{
 use anyhow::Result;
 use tokio::time::sleep;
 
-use super::{Traffic, control::Control, endpoint::Counter};
+use super::{Traffic, endpoint::Counter};
 use crate::Name;
 
 /// The share of their throughput that clients of healthy parts must keep.
 const SHARE_MIN: f64 = 0.5;
-const MACHINE_SPEED_MIN: f64 = 0.5;
 /// After a cluster change, clients must sustain their throughput for a whole window that ends within this time.
-const SETTLED_MAX: Duration = Duration::from_secs(10);
+pub const SETTLED_MAX: Duration = Duration::from_secs(10);
 /// The window during a fault. It spans two periods of a flapping link, so that one good phase is not enough.
 const FAULT_WINDOW: Duration = Duration::from_secs(4);
 /// The window on a healthy cluster.
 const WINDOW: Duration = Duration::from_secs(1);
 const STEP: Duration = Duration::from_millis(500);
 
+/// Successful requests per second, for each frontend and kind of request.
 #[derive(Debug, Clone)]
-pub struct Rates {
-    /// Successful requests per second, for each frontend and kind of request.
-    clients: Vec<f64>,
-    /// The rounds per second of the [`Control`].
-    control: f64,
-}
+pub struct Rates(Vec<f64>);
 
 impl Rates {
-    /// How fast the machine was, relative to the time of `before`. A busy cluster slows the control too, so there is a
-    /// limit to what it excuses.
-    fn machine_speed(&self, before: &Self) -> f64 {
-        (self.control.max(1.0) / before.control.max(1.0)).clamp(MACHINE_SPEED_MIN, 1.0)
+    pub fn lowest(&self) -> f64 {
+        self.0.iter().copied().fold(f64::INFINITY, f64::min)
     }
 }
 
 /// The largest drop in throughput.
 #[derive(Debug, Clone)]
 pub struct Speed {
-    /// Relative to the earlier throughput, at the machine's present speed; 1 if it is unchanged.
+    /// Relative to the earlier throughput; 1 if it is unchanged.
     pub share: f64,
     description: String,
 }
@@ -63,35 +56,22 @@ struct Sample<'a> {
     at: Instant,
     /// With the name of the frontend.
     counts: Vec<(&'a str, Counter, u64)>,
-    control: u64,
 }
 
 impl Sample<'_> {
     fn rates_since(&self, earlier: &Self) -> Rates {
         let seconds = (self.at - earlier.at).as_secs_f64();
-        let rate = |now: u64, then: u64| (now - then) as f64 / seconds;
-        let clients = self.counts.iter().zip(&earlier.counts).map(|(now, then)| rate(now.2, then.2)).collect();
-        Rates { clients, control: rate(self.control, earlier.control) }
+        Rates(self.counts.iter().zip(&earlier.counts).map(|(now, then)| (now.2 - then.2) as f64 / seconds).collect())
     }
 }
 
 impl Traffic {
-    /// Starts measuring the speed of the machine, so that the cluster is not blamed if that drops.
-    pub fn add_control(&mut self) -> Result<()> {
-        self.control = Some(Control::start()?);
-        Ok(())
-    }
-
     fn sample(&self) -> Sample<'_> {
         let frontends = self.endpoints.iter().filter(|endpoint| endpoint.required.contains(&Counter::Trades));
         let counts = frontends.flat_map(|endpoint| {
             [Counter::Trades, Counter::Lookups].map(|kind| (endpoint.recorder.name(), kind, endpoint.count(kind)))
         });
-        Sample {
-            at: Instant::now(),
-            counts: counts.collect(),
-            control: self.control.as_ref().map_or(0, Control::rounds),
-        }
+        Sample { at: Instant::now(), counts: counts.collect() }
     }
 
     /// Measures the throughput for a second.
@@ -124,15 +104,12 @@ impl Traffic {
             let now = self.sample();
             if let Some(start) = samples.iter().rfind(|sample| now.at - sample.at >= window) {
                 let mut speed = Speed { share: 1.0, description: "no drop in throughput".into() };
-                let rates = now.rates_since(start);
-                let machine = rates.machine_speed(before);
-                for (((name, kind, _), rate), before) in now.counts.iter().zip(rates.clients).zip(&before.clients) {
-                    let share = rate / (before * machine).max(1.0);
+                for (((name, kind, _), rate), before) in now.counts.iter().zip(now.rates_since(start).0).zip(&before.0)
+                {
+                    let share = rate / before.max(1.0);
                     let is_compared = *kind == Counter::Trades || has_all_holders;
                     if is_compared && share < speed.share && !faulty.iter().any(|faulty| faulty.to_string() == *name) {
-                        let description =
-                            format!("{rate:.0} of {before:.0} {kind:?}/s at {name} (machine: {machine:.2})")
-                                .to_lowercase();
+                        let description = format!("{rate:.0} of {before:.0} {kind:?}/s at {name}").to_lowercase();
                         speed = Speed { share, description };
                     }
                 }
