@@ -27,9 +27,24 @@ fn read_processes(which: ProcessesToUpdate, environment: UpdateKind) -> Result<S
     Ok(system)
 }
 
-/// The ids of all processes.
-pub(crate) fn process_ids() -> Result<Vec<u32>> {
-    Ok(read_processes(ProcessesToUpdate::All, UpdateKind::Never)?.processes().keys().map(|pid| pid.as_u32()).collect())
+/// The value of the environment variable `name` of a process.
+fn variable<'a>(process: &'a Process, name: &str) -> Option<&'a str> {
+    process.environ().iter().find_map(|variable| variable.to_str()?.strip_prefix(name)?.strip_prefix('='))
+}
+
+/// Our servers re-execute their binary after a restore or for a repair, and their environment looks empty for that
+/// moment.
+fn is_server_in_exec(process: &Process) -> bool {
+    let is_server = process.name().as_bytes().starts_with(b"bazaar-");
+    is_server && process.environ().is_empty() && process.status() != ProcessStatus::Zombie
+}
+
+/// The ids of the processes that may have the environment variable `name`. One pass over all processes is much faster
+/// than asking about each.
+pub(crate) fn candidates_with_variable(name: &str) -> Result<Vec<u32>> {
+    let system = read_processes(ProcessesToUpdate::All, UpdateKind::Always)?;
+    let may_have_it = |process: &&Process| variable(process, name).is_some() || is_server_in_exec(process);
+    Ok(system.processes().values().filter(may_have_it).map(|process| process.pid().as_u32()).collect())
 }
 
 /// Whether `ps` still lists a process, and not as a zombie. On macOS, that reveals a process that is in the middle of
@@ -72,17 +87,13 @@ pub(crate) fn variable_of_group_leader(pid: u32, name: &str) -> Result<Option<St
         return Ok(None);
     }
     let pid = Pid::from_u32(pid);
-    let prefix = format!("{name}=");
     for _ in 0..ENVIRONMENT_READS_MAX {
         let system = read_processes(ProcessesToUpdate::Some(&[pid]), UpdateKind::Always)?;
         let Some(process) = system.process(pid) else { break };
-        if let Some(value) = process.environ().iter().find_map(|variable| variable.to_str()?.strip_prefix(&prefix)) {
+        if let Some(value) = variable(process, name) {
             return Ok(if getpgid(Some(id)) == Ok(id) { Some(value.to_owned()) } else { None });
         }
-        // Our servers re-execute their binary after a restore or for a repair, and their environment looks empty
-        // for that moment. So read again only for a live server with an empty environment.
-        let is_server = process.name().as_bytes().starts_with(b"bazaar-");
-        if !is_server || !process.environ().is_empty() || process.status() == ProcessStatus::Zombie {
+        if !is_server_in_exec(process) {
             break;
         }
         sleep(ENVIRONMENT_PAUSE);

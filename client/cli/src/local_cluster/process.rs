@@ -20,7 +20,7 @@ use tokio::time::{sleep, timeout};
 use super::names::{Listener, Name};
 use crate::{
     output::terminal::print_note,
-    system::{ProcessState, process_ids, process_state, variable_of_group_leader},
+    system::{ProcessState, candidates_with_variable, process_state, variable_of_group_leader},
 };
 
 /// How long a process may take to exit or to pause.
@@ -58,7 +58,7 @@ impl Running {
 
     /// The processes of all local clusters that this user can control.
     pub(crate) fn all() -> Result<Vec<Self>> {
-        process_ids()?.into_iter().filter_map(|pid| Self::find(pid).transpose()).collect()
+        candidates_with_variable(LABEL_VARIABLE)?.into_iter().filter_map(|pid| Self::find(pid).transpose()).collect()
     }
 
     /// Whether the process has been stopped by a signal such as SIGSTOP.
