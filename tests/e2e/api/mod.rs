@@ -4,6 +4,7 @@ mod bad_input;
 pub(crate) mod baskets;
 mod behaviours;
 mod exactly_once;
+mod installs;
 mod large;
 mod packages;
 mod rust_client;

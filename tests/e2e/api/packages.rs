@@ -10,18 +10,10 @@ use bazaar_harness::{
     project, wait_until,
 };
 
+use super::installs;
+
 /// Each process stays down for this many trades.
 const TRADES: usize = 60;
-
-/// Installs the package into the directory `venv`.
-pub(super) const INSTALL_PYTHON: &str =
-    r#"python3 -m venv venv; venv/bin/pip install --quiet "$project/client/python""#;
-/// Installs the client library and compiles the examples in the current directory. Uses a copy, because npm builds in
-/// the package directory.
-pub(super) const INSTALL_TYPESCRIPT: &str = r#"mkdir package
-    tar -C "$project/client/typescript" --exclude=node_modules --exclude=dist -c . | tar -C package -x
-    echo '{"type": "module"}' >package.json; npm install --no-audit ./package
-    package/node_modules/.bin/tsc --strict --module nodenext --target es2022 --typeRoots package/node_modules/@types ./*.ts"#;
 
 /// Runs commands in the cluster directory, with the project in `$project`.
 pub(super) fn shell(cluster: &Cluster, name: &str, commands: &str) -> Result<Process> {
@@ -88,18 +80,18 @@ async fn use_package(language: &str, buy: &str, install: &str, run: impl Fn(&str
 #[tokio::test]
 #[cfg_attr(not(feature = "python"), ignore = "needs Python")]
 async fn the_python_package_survives_the_death_of_the_leader_and_of_frontends() -> Result<()> {
-    let install = r#"python3 -m venv venv; venv/bin/pip install --quiet "$project/client/python" mypy fastapi
-        awk '/^```/ { block += /python/; inside = /python/; next } inside && block == 2' "$project/client/python/README.md" >server.py
+    let prepare = r#"awk '/^```/ { block += /python/; inside = /python/; next } inside && block == 2' "$project/client/python/README.md" >server.py
         grep -q FastAPI server.py; venv/bin/mypy --strict buy.py server.py
         cp "$project"/client/python/tests/*.py ."#;
-    use_package("python", "buy.py", install, |name| format!("exec venv/bin/python {name}.py")).await
+    let install = format!("{}\n{prepare}", installs::python_with_tools());
+    use_package("python", "buy.py", &install, |name| format!("exec venv/bin/python {name}.py")).await
 }
 
 #[tokio::test]
 #[cfg_attr(not(feature = "python"), ignore = "needs Python")]
 async fn the_python_clients_handle_bad_networks_and_can_be_cancelled_and_closed() -> Result<()> {
     let cluster = Cluster::start().await?;
-    wait_installed(shell(&cluster, "install", &format!("{INSTALL_PYTHON} anyio trustme"))?).await?;
+    wait_installed(shell(&cluster, "install", &installs::python_with_tools())?).await?;
     wait_installed(shell(&cluster, "network", r#"exec venv/bin/python "$project/client/python/tests/network.py""#)?)
         .await?;
     let run = r#"exec venv/bin/python "$project/client/python/tests/asynchronous.py""#;
@@ -109,7 +101,7 @@ async fn the_python_clients_handle_bad_networks_and_can_be_cancelled_and_closed(
 #[tokio::test]
 #[cfg_attr(not(feature = "npm"), ignore = "needs npm")]
 async fn the_typescript_package_survives_the_death_of_the_leader_and_of_frontends() -> Result<()> {
-    let install = format!(r#"cp "$project/client/typescript/tests/scenario.ts" .; {INSTALL_TYPESCRIPT}"#);
+    let install = format!(r#"cp "$project/client/typescript/tests/scenario.ts" .; {}"#, installs::typescript());
     let run = |name: &str| format!("exec node {name}.js");
     use_package("typescript", "buy.ts", &install, run).await
 }
@@ -120,7 +112,7 @@ async fn the_typescript_package_survives_the_death_of_the_leader_and_of_frontend
 async fn the_typescript_package_keeps_numbers_exact_and_connects_on_bad_networks() -> Result<()> {
     let mut cluster = Cluster::prepare("")?;
     cluster.enable_tls_and_tokens()?;
-    let install = format!(r#"cp "$project"/client/typescript/tests/{{mocks,*.test}}.ts .; {INSTALL_TYPESCRIPT}"#);
+    let install = format!(r#"cp "$project"/client/typescript/tests/{{mocks,*.test}}.ts .; {}"#, installs::typescript());
     wait_installed(shell(&cluster, "install", &install)?).await?;
     wait_success(shell(&cluster, "mocked", "exec node --test ./*.test.js")?).await.map(drop)
 }

@@ -10,7 +10,10 @@ use std::fs;
 use anyhow::{Context, Result, ensure};
 use bazaar_harness::{Cluster, cluster::wait_success, process::Process, wait::WAIT_MAX, wait_until};
 
-use super::packages::{INSTALL_PYTHON, INSTALL_TYPESCRIPT, shell, wait_installed};
+use super::{
+    installs,
+    packages::{shell, wait_installed},
+};
 
 const DIRECTORY: &str = r#""$project/tests/e2e/api/behaviours""#;
 
@@ -39,7 +42,7 @@ async fn run_probe(install: &str, probe: &str) -> Result<()> {
 #[cfg_attr(not(feature = "python"), ignore = "needs Python")]
 async fn the_python_clients_behave_as_the_table_says() -> Result<()> {
     let probe =
-        async |client| run_probe(INSTALL_PYTHON, &format!("venv/bin/python {DIRECTORY}/probe.py {client}")).await;
+        async |client| run_probe(&installs::python(), &format!("venv/bin/python {DIRECTORY}/probe.py {client}")).await;
     probe("blocking").await?;
     probe("async").await
 }
@@ -47,7 +50,7 @@ async fn the_python_clients_behave_as_the_table_says() -> Result<()> {
 #[tokio::test]
 #[cfg_attr(not(all(feature = "python", feature = "npm")), ignore = "needs Python and npm")]
 async fn the_typescript_client_behaves_as_the_table_says() -> Result<()> {
-    run_probe(&format!("cp {DIRECTORY}/probe.ts .; {INSTALL_TYPESCRIPT}"), "node probe.js").await
+    run_probe(&format!("cp {DIRECTORY}/probe.ts .; {}", installs::typescript()), "node probe.js").await
 }
 
 #[tokio::test]

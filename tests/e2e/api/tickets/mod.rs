@@ -11,18 +11,17 @@ use bazaar_harness::{
 };
 use serde_json::json;
 
-use super::packages::{shell, wait_installed};
+use super::{
+    installs,
+    packages::{shell, wait_installed},
+};
 use crate::browser::Browser;
 
-const STRIPE: &str = "stripe==17.2.0";
-
-/// A cluster with tickets. Its directory contains everything the example needs, and the `extra` Python packages.
-async fn prepare_shop(tickets: &str, extra: &str) -> Result<Cluster> {
+/// A cluster with tickets. `install` provides the Python packages in its directory.
+async fn prepare_shop(tickets: &str, install: &str) -> Result<Cluster> {
     let cluster = Cluster::start().await?;
     cluster.run_bazaar("add", &["stocks", "add", "Ticket", "--price", "49", "--quantity", tickets]).await?;
-    let install = r#"python3 -m venv venv
-        venv/bin/pip install --quiet "$project/client/python" --requirement "$project/examples/tickets/requirements.txt""#;
-    wait_installed(shell(&cluster, "install", &format!("{install} {extra}"))?).await?;
+    wait_installed(shell(&cluster, "install", install)?).await?;
     Ok(cluster)
 }
 
@@ -59,32 +58,32 @@ async fn run_while_killing_leaders(mut cluster: Cluster, script: &str) -> Result
 #[tokio::test]
 #[cfg_attr(not(feature = "python"), ignore = "needs Python")]
 async fn the_money_of_the_example_shop_equals_its_tickets_wherever_it_is_killed() -> Result<()> {
-    run_while_killing_leaders(prepare_shop("100000", "").await?, "crashes.py").await
+    run_while_killing_leaders(prepare_shop("100000", &installs::python()).await?, "crashes.py").await
 }
 
 #[tokio::test]
 #[cfg_attr(not(feature = "python"), ignore = "needs Python")]
 async fn each_customer_in_a_rush_pays_for_exactly_their_tickets() -> Result<()> {
-    run_while_killing_leaders(prepare_shop("50", "httpx").await?, "rush.py").await
+    run_while_killing_leaders(prepare_shop("50", &installs::python_with_tools()).await?, "rush.py").await
 }
 
 #[tokio::test]
 #[cfg_attr(not(feature = "python"), ignore = "needs Python")]
 async fn the_example_shop_acts_on_what_its_page_showed_and_shows_what_a_customer_has() -> Result<()> {
-    run_script(&prepare_shop("1", "").await?, "pages.py", "").await
+    run_script(&prepare_shop("1", &installs::python()).await?, "pages.py", "").await
 }
 
 #[tokio::test]
 #[cfg_attr(not(all(feature = "python", feature = "stripe")), ignore = "needs Python and STRIPE_TEST_KEY")]
 async fn the_checkout_passes_its_scenarios_in_the_test_mode_of_stripe() -> Result<()> {
-    let cluster = prepare_shop("1", STRIPE).await?;
+    let cluster = prepare_shop("1", &installs::python_with_tools()).await?;
     run_script(&cluster, "scenarios.py", "--stripe-test-mode").await
 }
 
 #[tokio::test]
 #[cfg_attr(not(all(feature = "python", feature = "root", feature = "ipv6")), ignore = "needs Python, root and IPv6")]
 async fn the_checkout_has_valid_types_and_passes_all_scenarios_with_both_providers() -> Result<()> {
-    let cluster = prepare_shop("1", &format!("mypy {STRIPE} localstripe==1.15.10")).await?;
+    let cluster = prepare_shop("1", &installs::python_with_tools()).await?;
     wait_installed(shell(&cluster, "types", r#"venv/bin/mypy --strict "$project"/examples/tickets/*.py"#)?).await?;
     // The namespace needs a cluster of its own, which ends with the script.
     let commands = format!(
@@ -100,7 +99,7 @@ async fn the_checkout_has_valid_types_and_passes_all_scenarios_with_both_provide
 #[tokio::test]
 #[cfg_attr(not(all(feature = "browser", feature = "python")), ignore = "needs a browser and Python")]
 async fn the_example_shop_keeps_the_tickets_of_a_buyer_who_comes_back_from_another_site() -> Result<()> {
-    let cluster = prepare_shop("3", "").await?;
+    let cluster = prepare_shop("3", &installs::python()).await?;
     let page = Browser::open(cluster.directory()).await?;
     let start = r#"exec venv/bin/python "$project/examples/tickets/shop.py" --port 0 --hold-seconds 600 --url"#;
     let shop = shell(&cluster, "shop", &format!("{start} {}", cluster.url()))?;
