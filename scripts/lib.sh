@@ -169,9 +169,11 @@ install_packages() {
   command -v apt-get >/dev/null || fail "missing packages; install what your system has in place of Debian's $*"
   can_install || fail "missing packages; install them with: sudo apt-get install $*"
   echo "installing $*"
-  apt-get update -qq
-  # Some packages start a server when they are installed. This policy prevents it.
   (
+    # Scripts that run at the same time take turns, because a second apt-get would fail.
+    flock 9
+    apt-get update -qq
+    # Some packages start a server when they are installed. This policy prevents it.
     policy=/usr/sbin/policy-rc.d
     if [ ! -e $policy ]; then
       trap 'rm -f $policy' EXIT
@@ -180,7 +182,7 @@ install_packages() {
       chmod +x $policy
     fi
     DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1 apt-get install -y -qq --no-install-recommends "$@" >/dev/null
-  )
+  ) 9</etc/apt
 }
 
 # Says how to install all that a build needs, on a system without apt-get.
