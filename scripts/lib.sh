@@ -250,12 +250,13 @@ cargo_release() {
   env ${settings[@]+"${settings[@]}"} cargo $1 "${profile[@]}" --locked "${selection[@]}" "${@:2}"
 }
 
-# Runs tests with cargo nextest, or with cargo test if nextest is not installed.
+# Runs tests with cargo nextest, or with cargo test if nextest is not installed. The caller may set tests_per_processor.
 run_tests() {
   if cargo nextest --version >/dev/null 2>&1; then
     # Many tests spend their time waiting for processes, so run more than there are CPUs. With many more, the
     # idle clusters take the time that the busy ones need.
-    NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$(test_threads 2)} cargo_release 'nextest run' --no-fail-fast "$@"
+    NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$(test_threads "${tests_per_processor:-2}")} \
+      cargo_release 'nextest run' --no-fail-fast "$@"
   else
     RUST_TEST_THREADS=$(test_threads 1) cargo_release test --no-fail-fast "$@"
   fi
