@@ -1,12 +1,13 @@
 //! What happens to a cluster on a laptop: deleted data, ports in use, a second cluster, and pasted hints.
 
-use std::{fs, net::TcpListener, process::Command};
+use std::{fs, net::TcpListener, os::unix::fs::symlink, process::Command, time::SystemTime};
 
 use anyhow::{Context, Result, ensure};
 use bazaar_harness::{
     Cluster, Name,
     checkout::Checkout,
     command::{Finished, run},
+    faults::disk::copy_directory,
     ports::Ports,
     process::binary,
     refusal::check_reason,
@@ -162,6 +163,30 @@ fn a_start_says_that_it_has_not_applied_an_edit() -> Result<()> {
     ensure!(cluster.pids()?.iter().all(|pid| !pids.contains(pid)));
     ensure!(!run(cluster.command(&["start"]))?.err.contains("has changed"));
     Ok(())
+}
+
+#[test]
+fn a_start_names_the_processes_whose_binary_was_rebuilt() -> Result<()> {
+    let cluster = Local::prepare()?;
+    let installed = |program| cluster.prepared.directory().join(program);
+    for program in ["bazaar", "bazaar-catalog"] {
+        // A binary that another thread's child has inherited open for writing cannot be run, so `cp` writes it.
+        copy_directory(&binary(program).canonicalize()?, &installed(program))?;
+    }
+    for program in ["bazaar-frontend", "bazaar-order-raft"] {
+        symlink(binary(program), installed(program))?;
+    }
+    let start = || {
+        let mut command = Command::new(installed("bazaar"));
+        command.args(cluster.command(&["start"]).get_args());
+        let done = run(command)?;
+        ensure!(done.status.success(), "{done:?}");
+        Ok(done.err)
+    };
+    start()?;
+    ensure!(!start()?.contains("has changed"));
+    fs::File::open(installed("bazaar-catalog"))?.set_modified(SystemTime::now())?;
+    check_reason(&start()?, "the configuration or binary has changed since catalog started; apply the change with: ")
 }
 
 #[test]

@@ -344,6 +344,21 @@ fn restart_without_a_majority_says_how_to_start_the_others() -> Result<()> {
 }
 
 #[test]
+fn restart_stops_waiting_for_a_repair_that_needs_the_other_replicas() -> Result<()> {
+    let cluster = Local::start()?;
+    for replica in ["1", "2", "3"] {
+        cluster.succeeds(&["kill", replica])?;
+    }
+    fs::remove_file(cluster.data().join("replica-1/identity.json"))?;
+    let done = run(cluster.command(&["restart", "1"]))?;
+    ensure!(done.status.success() && done.err.contains("bazaar cluster start"), "{done:?}");
+    cluster.succeeds(&["start"])?;
+    cluster.wait_healthy()?;
+    ensure!(cluster.data().join("replica-1/corrupt-1").exists(), "replica 1 needed no repair");
+    Ok(())
+}
+
+#[test]
 fn the_number_of_frontends_is_kept_until_a_start_changes_it() -> Result<()> {
     let cluster = Local::prepare()?;
     // The ports of the second frontend are outside this cluster's block, so they need an address of their own.

@@ -4,7 +4,11 @@ use std::{fs, path::PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use bazaar_harness::{
-    Cluster, Name, cluster::REPLICAS, faults::disk::copy_directory, refusal::check_error, wait_until,
+    Cluster, Name,
+    cluster::REPLICAS,
+    faults::disk::copy_directory,
+    refusal::{check_error, check_reason},
+    wait_until,
 };
 use bazaar_protocol::ErrorKind;
 use bazaar_runtime::storage::data_dir::DataDir;
@@ -36,6 +40,45 @@ async fn a_lost_state_or_checkpoint_is_restored_and_losing_both_needs_a_repair()
     let reason = repaired(&cluster, id, 1).await?;
     ensure!(reason.contains("ends at log index 0, but the log starts after index"), "{reason}");
     cluster.check(Some(&records)).await.map(drop)
+}
+
+#[tokio::test]
+async fn a_checkpoint_that_ends_before_the_log_starts_is_replaced() -> Result<()> {
+    // Only the test takes snapshots, so that none hides the old one.
+    let mut cluster = Cluster::start().await?;
+    let id = cluster.follower().await?;
+    let name = Name::Replica(id);
+    let snapshots = cluster.data(name).join("snapshots");
+    let old = cluster.directory().join("old-snapshots");
+    compact(&cluster, id).await?;
+    cluster.stop(name).await?;
+    copy_directory(&snapshots, &old)?;
+    cluster.restart(name).await?;
+
+    let purged = compact(&cluster, id).await?;
+    cluster.stop(name).await?;
+    fs::remove_dir_all(&snapshots)?;
+    fs::rename(&old, &snapshots)?;
+    // If no new checkpoint can be made, the replica must say so. Raft would retry forever.
+    let obstacle = snapshots.join("draft");
+    fs::write(&obstacle, "")?;
+    check_reason(&refusal(&mut cluster, id).await?, "snapshots/draft")?;
+    fs::remove_file(obstacle)?;
+    cluster.restart(name).await?;
+    let offered = cluster.raft(id).await?.snapshot.map(|last| last.index);
+    ensure!(offered >= Some(purged), "the snapshot ends at {offered:?}, but the log is purged up to {purged}");
+    Ok(())
+}
+
+/// Trades, and purges the log of a replica beyond those trades. Returns the index of the last purged entry.
+async fn compact(cluster: &Cluster, id: u64) -> Result<u64> {
+    let before = cluster.health(id).await?.applied;
+    trade(cluster, "20").await?;
+    wait_until("the log is purged", || async {
+        cluster.client().post(format!("{}/admin/snapshot?compact=true", cluster.admin_url(id))).send().await.ok()?;
+        Some(cluster.raft(id).await.ok()?.log.purged?.index).filter(|index| Some(*index) > before)
+    })
+    .await
 }
 
 #[tokio::test]

@@ -153,6 +153,21 @@ mod tests {
     use super::*;
 
     #[test]
+    fn every_arrow_runs_from_its_sender_to_its_receiver() {
+        for (places, leader) in (1..=7).flat_map(|places| (0..places).map(move |leader| (places, leader))) {
+            let ring = Ring::new(places);
+            let centre = ring.centre(leader);
+            let mut arrows = vec![(FRONTEND, ring.trades(leader).0, centre), (centre, ring.stocks(leader).0, CATALOG)];
+            arrows.extend((0..leader).map(|other| (centre, ring.chord(leader, other).to_vec(), ring.centre(other))));
+            for (from, line, to) in arrows {
+                let (tail, head) = (line[0], line[line.len() - 1]);
+                let is_right = tail.distance(from) < head.distance(from) && head.distance(to) < tail.distance(to);
+                assert!(is_right, "place {leader} of {places}: {line:?} does not run from {from} to {to}");
+            }
+        }
+    }
+
+    #[test]
     fn no_line_touches_a_replica_whichever_one_leads() {
         for (places, leader) in (1..=7).flat_map(|places| (0..places).map(move |leader| (places, leader))) {
             let ring = Ring::new(places);

@@ -163,6 +163,21 @@ async fn a_read_waits_for_the_release_of_an_entry_that_overtakes_it() {
     }
 }
 
+/// No catalog reports anything and no other request arrives, so only a timer can wake the two responses.
+#[tokio::test]
+async fn the_end_of_the_last_lease_releases_the_waiting_responses() {
+    let cluster = Cluster::start(0).await;
+    let node = &cluster.node;
+    let mut traded = pin!(node.submit(vec![buy("first")]));
+    cluster.run_until_applied(cluster.state.applied_index() + 1, traded.as_mut()).await;
+    let mut read = pin!(node.query(OrderByNumber(1)));
+    cluster.run_to_gate(read.as_mut()).await;
+    node.gate.earlier_leases_end(node.status().term, node.view.peers.clock.now().plus(Duration::from_millis(200)));
+    let (traded, read) = in_time(async { tokio::join!(traded, read) }).await;
+    assert_eq!(order_numbers(&traded.unwrap().decisions), [1]);
+    assert!(read.is_ok(), "{read:?}");
+}
+
 #[tokio::test]
 async fn a_leader_that_is_deposed_sends_no_response_that_was_not_released() {
     let cluster = Cluster::start(0).await;

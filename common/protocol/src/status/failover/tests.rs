@@ -110,8 +110,18 @@ fn only_the_vote_that_explains_the_victory_is_moved_before_it() {
 
 #[test]
 fn a_replica_that_returned_just_before_the_election_is_not_known_to_have_followed() {
-    for event in [Healed, Started { starts: 2, last_entry_unix_ms: None }] {
+    for event in [Healed, Resumed, Started { starts: 2, last_entry_unix_ms: None }] {
         assert_eq!(failovers([crash(), vec![(1, 9_000, 7, event)]].concat())[0].followers, [2].into());
+    }
+}
+
+#[test]
+fn only_a_cut_that_lasts_until_the_election_is_its_cause() {
+    for end in [Healed, Started { starts: 2, last_entry_unix_ms: None }] {
+        let mut events = vec![(3, 6_000, 7, Isolated), (3, 6_010, 7, end)];
+        assert_eq!(story(events.clone()), story(vec![]));
+        events.push((3, 8_650, 7, Isolated));
+        assert_eq!(story(events)[0], "8650 replica 3 was isolated from the other replicas");
     }
 }
 
