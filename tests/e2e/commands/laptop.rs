@@ -239,6 +239,17 @@ fn a_secure_cluster_works_as_printed_and_stays_secure() -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn a_restart_in_a_secure_cluster_issues_the_certificate_that_its_process_lacks() -> Result<()> {
+    let cluster = Local::prepare()?;
+    cluster.succeeds(&["start", "--secure"])?;
+    for file in ["catalog.pem", "catalog.key"] {
+        fs::remove_file(cluster.data().join("cluster-credentials").join(file))?;
+    }
+    check_reason(&cluster.succeeds(&["restart", "catalog"])?, "restarted catalog")?;
+    cluster.wait_healthy()
+}
+
 #[tokio::test]
 async fn the_raft_state_shows_the_present() -> Result<()> {
     let mut cluster = Cluster::start().await?;

@@ -10,6 +10,7 @@ use bazaar_harness::{
     refusal::{check_error, check_reason},
     wait_until,
 };
+use bazaar_order_raft::state_machine::snapshot::current_generation;
 use bazaar_protocol::ErrorKind;
 use bazaar_runtime::storage::data_dir::DataDir;
 use serde_json::{Value, json};
@@ -90,6 +91,18 @@ async fn a_lost_state_is_restored_from_a_complete_log() -> Result<()> {
     fs::remove_dir_all(cluster.data(Name::Replica(id)).join("state"))?;
     cluster.restart(Name::Replica(id)).await?;
     cluster.check(Some(&records)).await.map(drop)
+}
+
+#[tokio::test]
+async fn a_replica_with_an_intact_state_deletes_a_leftover_replacement() -> Result<()> {
+    let mut cluster = Cluster::start().await?;
+    let name = Name::Replica(cluster.follower().await?);
+    cluster.stop(name).await?;
+    let replacement = cluster.data(name).join("replacement");
+    copy_directory(&current_generation(&cluster.data(name).join("state"))?, &replacement)?;
+    cluster.restart(name).await?;
+    ensure!(!replacement.exists(), "the replacement still takes disk space");
+    Ok(())
 }
 
 #[tokio::test]

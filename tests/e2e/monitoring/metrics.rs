@@ -13,6 +13,7 @@ use bazaar_harness::{
     project,
 };
 use bazaar_runtime::telemetry::metrics::{DATA, Metric, MetricKind, PROCESS, SERVICE};
+use serde_json::json;
 
 type Table = &'static [&'static Metric];
 
@@ -249,5 +250,18 @@ async fn only_the_leader_reports_the_lag_of_a_member() -> Result<()> {
             ensure!(lag.is_nan() == (id != leader), "replica {id} has {metric} {lag}, and replica {leader} leads");
         }
     }
+    Ok(())
+}
+
+#[tokio::test]
+async fn each_trade_of_a_batch_counts_as_sent() -> Result<()> {
+    let cluster = Cluster::start().await?;
+    let orders = ["a", "b", "c"].map(|key| json!({"key": key, "name": "S1", "type": "buy", "quantity": 1}));
+    let batch = cluster.client().post(format!("{}/orders/batch", cluster.url())).json(&json!({ "orders": orders }));
+    batch.send().await?.error_for_status()?;
+    let trades = cluster.metric(Name::Frontend(1), "bazaar_frontend_gateway_sent_trades_total").await?;
+    let requests = cluster.metric(Name::Frontend(1), "bazaar_frontend_gateway_sent_trade_requests_total").await?;
+    // Both counters include retries.
+    ensure!(requests > 0.0 && trades as u64 == 3 * requests as u64, "{trades} trades in {requests} requests");
     Ok(())
 }

@@ -217,6 +217,20 @@ async fn traces_are_sent_before_the_process_exits_unless_the_caller_has_not_samp
 }
 
 #[tokio::test]
+async fn a_span_has_the_log_lines_of_level_info_whatever_the_log_filter() -> Result<()> {
+    let (endpoint, spans) = collector().await?;
+    let endpoint = format!("OTEL_EXPORTER_OTLP_ENDPOINT={endpoint}");
+    let mut cluster = Cluster::prepare("")?;
+    cluster.launch_all_with_env(&[&endpoint, "OTEL_BSP_SCHEDULE_DELAY=50", "RUST_LOG=warn"]).await?;
+    let request = cluster.client().post(format!("{}/admin/snapshot", cluster.admin_url(1)));
+    request.header("traceparent", format!("00-{TRACE}-{CLIENT_SPAN}-01")).send().await?.error_for_status()?;
+    let found = wait_for(&spans, TRACE, &[("bazaar-order-raft", "POST /admin/snapshot")]).await?;
+    let lines = Vec::from_iter(found.iter().flat_map(|(_, span)| &span.events).map(|event| event.name.as_str()));
+    ensure!(lines.contains(&"requested: take a snapshot"), "{lines:?}");
+    Ok(())
+}
+
+#[tokio::test]
 async fn a_failing_collector_is_logged_once_and_stops_no_trade() -> Result<()> {
     const WARNING: &str = "cannot send traces to the collector";
     const FAILURES: &str = "bazaar_trace_export_failures_total";

@@ -61,6 +61,15 @@ async fn a_trade_is_retried_with_its_key_after_a_refusal_an_unknown_outcome_or_a
 }
 
 #[tokio::test]
+async fn a_trade_stays_undecided_if_its_retry_is_denied() {
+    let fake = Fake::start().await;
+    fake.state().unknown_trades = 1;
+    fake.state().denies_retries = true;
+    let report = workload(&fake, "--requests 1 --prob 1", 1).await;
+    assert_eq!(report["undecided"], serde_json::json!([fake.state().orders[0].key]));
+}
+
+#[tokio::test]
 async fn a_trade_fails_when_its_retries_are_used_up() {
     let fake = Fake::start().await;
     fake.state().refused_trades = u32::MAX;

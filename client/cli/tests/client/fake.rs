@@ -56,6 +56,8 @@ pub(crate) struct FakeState {
     pub(crate) refused_trades: u32,
     /// This many trades are applied but get 504.
     pub(crate) unknown_trades: u32,
+    /// A retry of an applied trade gets 401, as if its token had been revoked meanwhile.
+    pub(crate) denies_retries: bool,
     /// This many trades are applied but get 502 from a proxy.
     pub(crate) foreign_trades: u32,
     /// Trades and stock changes are applied but never get a response.
@@ -336,6 +338,9 @@ async fn trade(State(state): Shared, headers: HeaderMap, Json(body): Json<TradeB
         return error(ErrorKind::NoLeader);
     }
     if let Some(receipt) = state.receipts.get(&key) {
+        if state.denies_retries {
+            return error(ErrorKind::Unauthenticated);
+        }
         return ([("idempotency-replayed", "true")], Json(json!({"data": receipt}))).into_response();
     }
     let number = state.orders.len() as u64 + 1;

@@ -181,6 +181,14 @@ async def later_server(later):
     print("a later state of a basket:", (await later.cancel_basket(hold["id"]))["state"])
 
 
+async def restored_list(later):
+    try:
+        await take(2, later.list_orders(name="Restored"))
+        return "succeeds"
+    except BazaarError as error:
+        return error.kind
+
+
 async def main():
     bazaar, later = Client(FRONTEND), Client(STAND_IN)
     for _ in range(3):
@@ -198,6 +206,7 @@ async def main():
     print("the same trade with a retry time of 1 second:", impatient)
     print(*lines, sep="\n")
     await later_server(later)
+    print("the second page of a list after a restore:", await restored_list(later))
 
 
 logging.getLogger("stock_bazaar").setLevel(logging.ERROR)

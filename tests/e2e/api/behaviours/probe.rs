@@ -2,7 +2,7 @@
 
 use std::{fmt::Debug, time::Duration};
 
-use anyhow::{Result, bail};
+use anyhow::{Context, Result, bail};
 use bazaar_harness::wait_until;
 use futures::future::try_join_all;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -22,7 +22,7 @@ pub(super) async fn observe(frontend: &str, stand_in: &str) -> Result<Vec<String
     let early = [feeds(&bazaar).await?, storage(&bazaar).await?, wrong_port().await?].concat();
     // An attempt times out after 15 seconds, so these run concurrently.
     let (silence, limits) = tokio::try_join!(silence(&later), limits(&later))?;
-    Ok([early, silence, limits, later_server(&later).await?].concat())
+    Ok([early, silence, limits, later_server(&later).await?, restored_list(&later).await?].concat())
 }
 
 fn buy() -> Result<TradeBody> {
@@ -169,4 +169,13 @@ async fn later_server(later: &Bazaar) -> Result<Vec<String>> {
         format!("a trade with a later kind of rejection: {}", outcome(later.create_order(&new_key(), &cheap).await)),
         format!("a later state of a basket: {}", later.cancel_basket(&new_key(), hold.id).await?.state),
     ])
+}
+
+async fn restored_list(later: &Bazaar) -> Result<Vec<String>> {
+    let filter = OrderFilter { name: Some("Restored".parse()?), ..OrderFilter::default() };
+    let result = match later.list_orders(&filter).take(2).await {
+        Ok(_) => "succeeds".into(),
+        Err(error) => error.kind().context(error)?.to_string(),
+    };
+    Ok(vec![format!("the second page of a list after a restore: {result}")])
 }

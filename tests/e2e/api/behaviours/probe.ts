@@ -135,3 +135,8 @@ console.log("a trade whose first attempt gets no response:", patient);
 console.log("the same trade with a retry time of 1 second:", impatient);
 console.log(lines.join("\n"));
 await laterServer();
+const restored = take(2, later.listOrders({ name: "Restored" })).then(
+  () => "succeeds",
+  (error: BazaarError) => error.kind,
+);
+console.log("the second page of a list after a restore:", await restored);

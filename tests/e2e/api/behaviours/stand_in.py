@@ -19,6 +19,8 @@ It also misbehaves on request. Replace the star with a unique string for each ex
   for 10 seconds, and then for another half second. This gives a client time to open all its connections.
 - A lookup of `Connections-NAME`, such as `Connections-Slow-1`, returns the stock S1 with another `quantity`. That is
   the largest number of connections that were open at once and had asked for the stock NAME.
+- The list of the orders of the stock `Restored` has those of S1, one on each page. Its pages name another cluster, as
+  if the cluster were restored after each.
 """
 
 import json
@@ -80,6 +82,9 @@ class Handler(BaseHTTPRequestHandler):
                 handlers.discard(self)
 
     def do_GET(self):
+        if "name=Restored" in self.path:
+            path = re.sub(r"limit=\d+", "limit=1", self.path.replace("name=Restored", "name=S1"))
+            return self.forward(path, cluster_id="earlier")
         name = urlsplit(self.path).path.removeprefix("/stocks/")
         if name.startswith("Connections-"):
             return self.forward("/stocks/S1", quantity=most_connections[name.removeprefix("Connections-")])
@@ -114,7 +119,7 @@ class Handler(BaseHTTPRequestHandler):
         self.close_connection = True
         self.rfile.read()
 
-    def forward(self, path, body=None, quantity=None):
+    def forward(self, path, body=None, quantity=None, cluster_id=None):
         headers = {name: value for name, value in self.headers.items() if name.lower() != "accept-encoding"}
         with closing(HTTPConnection(FRONTEND)) as frontend:
             frontend.request(self.command, path, body, headers)
@@ -124,6 +129,8 @@ class Handler(BaseHTTPRequestHandler):
                 headers.pop(name, None)
             if "x-cache" in headers:
                 headers["x-cache"] = "nearby"
+            if cluster_id:
+                headers["x-cluster-id"] = cluster_id
             if headers.get("content-type", "").startswith("text/event-stream"):
                 return self.forward_stream(response, headers)
             body = response.read()

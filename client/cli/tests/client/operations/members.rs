@@ -71,3 +71,18 @@ async fn finalize_reports_the_change_even_if_its_first_attempt_seemed_to_fail() 
     printed(&cluster.run("finalize").await, 0, "finalized the upgrade to cluster version 2");
     assert_eq!(cluster.replicas.each_ref().map(|it| it.posted("/admin/finalize").len()), [2, 0, 0]);
 }
+
+#[tokio::test]
+async fn a_request_to_the_leader_is_repeated_only_after_a_temporary_error() {
+    use ErrorKind::*;
+    let cases = [(NotLeader, 2), (NoQuorum, 2), (MembershipBusy, 2), (MembershipConflict, 1), (Forbidden, 1)];
+    join_all(cases.map(async |(kind, attempts)| {
+        let cluster = Scripted::start().await;
+        let leader = cluster.replica(1);
+        leader.reply("POST /admin/finalize", [Err(kind), Ok(json!({"cluster_version": 2, "changed": true}))]);
+        let output = cluster.run("finalize").await;
+        let observed = (leader.posted("/admin/finalize").len(), output.status.success());
+        assert_eq!(observed, (attempts, attempts == 2), "{kind}: {output:?}");
+    }))
+    .await;
+}
