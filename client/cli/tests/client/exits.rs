@@ -31,6 +31,20 @@ async fn every_exit_code_comes_with_the_next_step() {
 }
 
 #[tokio::test]
+async fn a_key_that_no_server_accepts_is_not_sent() {
+    let fake = Fake::start().await;
+    for line in ["buy BoarCo 1", "return 1", "basket new buy BoarCo 1", "basket cancel 1", "stocks restock BoarCo 1"] {
+        for (key, reason) in [(" ", "must be 1 to 255"), ("k, k", "is a list"), ("\"k\";v=1", "has parameters")] {
+            ended(&bazaar(&fake, &Vec::from_iter(line.split(' ').chain(["--key", key]))).await, 2, reason);
+        }
+    }
+    assert!(fake.state().keys.is_empty(), "a change was sent");
+    for key in [" cart 7 ", "a, b"] {
+        ended(&bazaar(&fake, &["buy", "BoarCo", "1", "--key", key]).await, 0, "");
+    }
+}
+
+#[tokio::test]
 async fn a_value_of_the_user_is_not_taken_for_a_hint() {
     let fake = Fake::start().await;
     let output = bazaar(&fake, &["account", "bazaar x"]).await;

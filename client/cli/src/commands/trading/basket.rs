@@ -136,7 +136,7 @@ struct NewArgs {
     #[arg(long, value_name = "TEXT")]
     reference: Option<Reference>,
     /// Idempotency key. Baskets with the same key are applied once [default: a new key].
-    #[arg(long)]
+    #[arg(long, value_parser = Change::parse_key)]
     key: Option<IdempotencyKey>,
 }
 
@@ -145,7 +145,7 @@ struct SettleArgs {
     /// ID of the basket.
     id: u64,
     /// Idempotency key for this request; must differ from the basket's [default: a new key].
-    #[arg(long)]
+    #[arg(long, value_parser = Change::parse_key)]
     key: Option<IdempotencyKey>,
 }
 

@@ -6,7 +6,7 @@
 use anyhow::{Result, bail};
 use bazaar_protocol::{Attempt, ClusterId, ErrorKind, text::shell_word};
 use bazaar_runtime::process::output;
-use bazaar_shop::IdempotencyKey;
+use bazaar_shop::{IdempotencyKey, values::InvalidValue};
 use serde::Serialize;
 use stock_bazaar::{Reply, new_key};
 
@@ -41,6 +41,13 @@ pub(crate) struct Changed<'a, T> {
 }
 
 impl Change {
+    /// Parses `--key`. A server would reject some keys as a header, such as a blank one. That would leave the outcome
+    /// unknown, and no retry could settle it.
+    pub(crate) fn parse_key(text: &str) -> Result<IdempotencyKey, InvalidValue> {
+        IdempotencyKey::from_header(text.trim())?;
+        IdempotencyKey::new(text)
+    }
+
     /// Starts a write with the user's key, or with a generated one.
     pub(crate) fn new(key: Option<IdempotencyKey>) -> Self {
         Self { attempt: Attempt::retry_if(key.is_some()), key: key.unwrap_or_else(new_key) }

@@ -55,7 +55,7 @@ pub struct TradeArgs {
     pub repeat: u64,
     /// Idempotency key, 1 to 255 printable ASCII characters. Trades with the same key are applied once [default: a new
     /// key for each trade].
-    #[arg(long)]
+    #[arg(long, value_parser = Change::parse_key)]
     pub key: Option<IdempotencyKey>,
     /// Reject a buy at a higher price, or a sell at a lower one.
     #[arg(long, value_name = "PRICE", value_parser = numbers::price, allow_negative_numbers = true)]
@@ -90,7 +90,7 @@ pub struct ReturnArgs {
     #[arg(long)]
     no_restock: bool,
     /// Idempotency key. Returns with the same key are applied once [default: a new key].
-    #[arg(long)]
+    #[arg(long, value_parser = Change::parse_key)]
     key: Option<IdempotencyKey>,
 }
 
