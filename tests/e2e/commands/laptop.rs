@@ -204,6 +204,8 @@ fn commands_and_their_hints_leave_another_cluster_alone() -> Result<()> {
         cp '{config}' config/other.toml
         error=$(! bazaar cluster stop --config config/other.toml 2>&1)
         grep 'was started with' <<<"$error"
+        error=$(! bazaar cluster status --config config/cluster.toml --data '{data}' 2>&1)
+        grep 'correct --config or --data' <<<"$error"
         cat data/run/*.pid | diff pids -; for pid in $(cat pids); do kill -0 $pid; done
         cd scripts; bazaar buy GameStart 1; bazaar cluster stop | grep -x stopped"#,
         config = other.prepared.config().display(),

@@ -469,6 +469,12 @@ impl LocalCluster {
     /// Checks that these processes could start with the current configuration, and returns them ready to be launched.
     /// Fails if the cluster is already running with a different configuration file.
     pub(crate) async fn check(&self, names: &[Name], config: &ClusterConfig) -> Result<Vec<Server>> {
+        self.must_run_with_its_config()?;
+        Server::check_all(names, config, &self.context.config_path(), Some(&self.directory)).await
+    }
+
+    /// Fails if a process of the data directory runs with another configuration file than the selected one.
+    pub(crate) fn must_run_with_its_config(&self) -> Result<()> {
         let file = self.context.config_path();
         if let Some(other) =
             self.directory.all_running()?.values().find(|other| resolved(&other.label.config) != resolved(&file))
@@ -481,7 +487,7 @@ impl LocalCluster {
             );
             bail!(CliError::new(Exit::Usage, why));
         }
-        Server::check_all(names, config, &file, Some(&self.directory)).await
+        Ok(())
     }
 
     /// Finds a process's listener, such as `public` or `admin`. A running process has the address with which it was

@@ -103,7 +103,7 @@ enum ClusterCommand {
     Compact,
     /// Restart all processes, or one, and wait until they are ready. For one replica, show how it catches up.
     #[command(
-        after_help = "Examples:\n  bazaar cluster restart 3\n  bazaar cluster restart leader   the replica that is down, if there is one"
+        after_help = "Examples:\n  bazaar cluster restart 3\n  bazaar cluster restart leader   a replica that is down, paused or isolated, if any"
     )]
     Restart {
         #[arg(help = format!("The process: {TARGETS} [default: all]"))]
@@ -394,6 +394,8 @@ async fn status(cluster: &LocalCluster) -> Result<()> {
         let start = hint::command("cluster start");
         bail!(CliError::new(Exit::Unavailable, format!("{}; start one with: {start}", not_running(cluster))));
     }
+    // The addresses come from the configuration, and the pids from the data directory.
+    cluster.must_run_with_its_config()?;
     let printer = cluster.context.printer;
     let report = printer.wait_for("all processes to respond", status::of_local(cluster)).await?;
     let verdict = report.verdict();
