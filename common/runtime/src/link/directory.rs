@@ -330,6 +330,17 @@ mod tests {
     }
 
     #[test]
+    fn only_the_leader_changes_the_address_of_a_replica() {
+        let mut directory = three();
+        let mut voters = addresses(&[1, 2, 3]);
+        voters[0].service = "moved:1".into();
+        directory.reported(2, &"a".parse().unwrap(), StatusReport { voters: voters.clone(), ..following(3, 5) });
+        assert_eq!(directory.address(1), Some("replica-1:1"));
+        directory.reported(3, &"a".parse().unwrap(), StatusReport { voters, ..leading(3, 5) });
+        assert_eq!(directory.address(1), Some("moved:1"));
+    }
+
+    #[test]
     fn only_a_replica_that_confirms_it_counts_as_the_leader() {
         let mut directory = three();
         directory.reported(3, &"a".parse().unwrap(), following(2, 5));
