@@ -170,7 +170,7 @@ fn a_start_names_the_processes_whose_binary_was_rebuilt() -> Result<()> {
     let cluster = Local::prepare()?;
     let installed = |program| cluster.prepared.directory().join(program);
     for program in ["bazaar", "bazaar-catalog"] {
-        // A binary that another thread's child has inherited open for writing cannot be run, so `cp` writes it.
+        // This runs `cp`. With `fs::copy`, a concurrent test could inherit the open file, and Linux would not run it.
         copy_directory(&binary(program).canonicalize()?, &installed(program))?;
     }
     for program in ["bazaar-frontend", "bazaar-order-raft"] {
