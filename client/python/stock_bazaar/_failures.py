@@ -41,7 +41,8 @@ def response_failure(status: int, headers: dict[str, str], body: bytearray) -> F
 
 def proxy_failure(status: int) -> Failure:
     reason = f"the proxy refused the connection with status {status}"
-    return Failure(reason, "another frontend" if 400 <= status < 500 else "time", False)
+    is_refusal = 400 <= status < 500 and status not in TEMPORARY_STATUSES
+    return Failure(reason, "another frontend" if is_refusal else "time", False)
 
 
 def connect_failure(error: Exception, frontend: Frontend) -> Failure:

@@ -33,6 +33,7 @@ from stock_bazaar import (
     Rejected,
     UnknownOutcome,
     _async_pool,
+    _async_transport,
     _calls,
     _sockets,
     _transport,
@@ -204,12 +205,12 @@ def only_remote_requests_with_tls_use_the_proxy(client):
 
 def a_proxy_is_retried_unless_it_refuses(client):
     server = secure_server()
-    proxy = Server(response(502), then_hang_up(b""), tunnel_to(server), response(407), b"")
+    proxy = Server(response(502), response(429), then_hang_up(b""), tunnel_to(server), response(407), b"")
     os.environ["HTTPS_PROXY"] = proxy.url.replace("//", "//ada:secret@")
-    assert buy(client(server.url, ca=CA)) and len(retries) == 2
+    assert buy(client(server.url, ca=CA)) and len(retries) == 3
     failure(BazaarError, "status 407", buy, client(server.url, ca=CA))
     failure(UnknownOutcome, "time", buy, client(server.url, ca=CA), timeout=0.1)
-    assert len(retries) == 2 and "secret" not in str(retries)
+    assert len(retries) == 3 and "secret" not in str(retries)
 
 
 def the_timeout_covers_a_name_lookup(client):
@@ -391,6 +392,19 @@ def threads_get_their_own_responses(client):
     server.wait_until_all_are_closed()
 
 
+def a_call_that_has_waited_for_its_slot_skips_a_frontend_that_has_failed(client):
+    answer = threading.Event()
+    failing = Server(lambda connection: answer.wait() and connection.sendall(error(503, "no_leader")))
+    bazaar, module = client(failing.url, Server().url), _transport if client is Bazaar else _async_transport
+    with patch.object(module, "CALLS_IN_FLIGHT_MAX", 1), ThreadPoolExecutor() as threads:
+        calls = [threads.submit(buy, bazaar)]
+        until(lambda: failing.requests)
+        calls.append(threads.submit(buy, bazaar))
+        failure(UnknownOutcome, "other calls are still in flight", buy, bazaar, timeout=0.05)
+        answer.set()
+        assert all(call.result() for call in calls) and len(failing.requests) == 1
+
+
 def close_releases_every_connection(client):
     answer = threading.Event()
     server = Server(STREAM + event(1), lambda connection: answer.wait() and connection.sendall(response()), response())
@@ -544,6 +558,7 @@ for test in [
     a_connection_that_the_server_has_closed_costs_no_attempt,
     a_connection_that_was_idle_for_long_is_not_used,
     threads_get_their_own_responses,
+    a_call_that_has_waited_for_its_slot_skips_a_frontend_that_has_failed,
     close_releases_every_connection,
     close_ends_a_stream_that_is_still_connecting,
 ]:
