@@ -1,4 +1,4 @@
-"""Scripted servers, a proxy and a resolver for network.py. All of them stay on the loopback interface."""
+"""Scripted servers, a proxy and a resolver for the tests. All of them stay on the loopback interface."""
 
 import socket
 import ssl

@@ -1,4 +1,5 @@
-// What the *.test.ts files share. tests/e2e/api/packages.rs runs them in a directory that has `certs`.
+// What the *.test.ts files share. tests/e2e/api/packages.rs runs them in a directory that has `certs` and the
+// tables of client/tests.
 
 import { once } from "node:events";
 import type { AddressInfo, Server } from "node:net";
