@@ -1,4 +1,4 @@
-//! The Python and TypeScript client libraries, installed as users install them.
+//! The Python and TypeScript client libraries, installed as users install them, and the scripts of the dashboard.
 
 use std::{fs, time::Duration};
 
@@ -94,6 +94,8 @@ async fn the_python_clients_handle_bad_networks_and_can_be_cancelled_and_closed(
     wait_installed(shell(&cluster, "install", &installs::python_with_tools())?).await?;
     wait_installed(shell(&cluster, "network", r#"exec venv/bin/python "$project/client/python/tests/network.py""#)?)
         .await?;
+    let run = r#"exec venv/bin/python "$project/client/python/tests/decisions.py""#;
+    wait_installed(shell(&cluster, "decisions", run)?).await?;
     let run = r#"exec venv/bin/python "$project/client/python/tests/asynchronous.py""#;
     wait_success(shell(&cluster, "asynchronous", &format!("{run} {}", cluster.url()))?).await.map(drop)
 }
@@ -112,7 +114,8 @@ async fn the_typescript_package_survives_the_death_of_the_leader_and_of_frontend
 async fn the_typescript_package_keeps_numbers_exact_and_connects_on_bad_networks() -> Result<()> {
     let mut cluster = Cluster::prepare("")?;
     cluster.enable_tls_and_tokens()?;
-    let install = format!(r#"cp "$project"/client/typescript/tests/{{mocks,*.test}}.ts .; {}"#, installs::typescript());
+    let copy = r#"cp "$project"/client/typescript/tests/{mocks,*.test}.ts "$project"/client/tests/*.txt ."#;
+    let install = format!("{copy}; {}", installs::typescript());
     wait_installed(shell(&cluster, "install", &install)?).await?;
     wait_success(shell(&cluster, "mocked", "exec node --test ./*.test.js")?).await.map(drop)
 }
@@ -123,6 +126,27 @@ async fn the_types_of_the_packages_match_the_description() -> Result<()> {
     let cluster = Cluster::start().await?;
     let check = format!("\"$project/scripts/build/client-types\" --check {}", cluster.url());
     wait_installed(shell(&cluster, "types", &check)?).await
+}
+
+/// The installation of jsdom is kept until its lock file changes.
+#[tokio::test]
+#[cfg_attr(not(feature = "npm"), ignore = "needs npm")]
+async fn the_scripts_of_the_dashboard_work_with_a_simulated_api_and_clock() -> Result<()> {
+    let cluster = Cluster::start().await?;
+    let (shared, url) = (concat!(env!("CARGO_TARGET_TMPDIR"), "/jsdom"), cluster.url());
+    let run = format!(
+        r#"cp "$project"/frontend/tests/dashboard/*.js{{,on}} .; tests=$PWD; mkdir -p '{shared}'
+        (
+            cd '{shared}'; exec 9<.; flock 9
+            if ! cmp -s "$tests/package-lock.json" installed; then
+                rm -f installed; cp "$tests"/package*.json .
+                npm ci --include=dev --ignore-scripts --no-audit
+                cp package-lock.json installed
+            fi
+        )
+        ln -s '{shared}/node_modules' .; exec node --experimental-vm-modules main.js {url}"#
+    );
+    wait_installed(shell(&cluster, "dashboard", &run)?).await
 }
 
 /// Waits for commands that download packages. pip and npm have their own timeouts and retries, which take minutes when a
