@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 use crate::{
     client::{Bazaar, Reply, new_request_id},
-    error::{Error, Failure},
+    error::{Error, Failure, LastAttempt},
     feed::{Feed, Start},
     http::{BufferedResponse, parameter, send, with_query},
     pages::Pages,
@@ -26,7 +26,7 @@ use crate::{
 impl Bazaar {
     /// Looks up a stock. The values include every trade that was acknowledged before the call.
     pub async fn get_stock(&self, name: StockName) -> Result<Reply<Stock>, Error> {
-        self.get(&self.stock_path(name)).await
+        self.get(&self.stock_path(name)?).await
     }
 
     /// Looks up a stock, and returns `None` if it still has the [ETag](Reply::etag) of an earlier lookup.
@@ -37,7 +37,7 @@ impl Bazaar {
                 response => Reply::of(&response?).map(Some),
             }
         };
-        Ok(self.call(Method::GET, &self.stock_path(name), &new_request_id(), attempt).await?)
+        Ok(self.call(Method::GET, &self.stock_path(name)?, &new_request_id(), attempt).await?)
     }
 
     /// Reads all stocks in one response, as a consistent snapshot.
@@ -83,9 +83,14 @@ impl Bazaar {
         Ok(self.post("/admin/stocks/batch", first_key, &[], &batch).await?.data)
     }
 
-    /// The path of a lookup.
-    fn stock_path(&self, name: StockName) -> String {
-        with_query(&format!("/stocks/{}", url_encoded(name.as_str())), [self.consistency()])
+    /// The path of a lookup. Fails for `.` and `..`: no stock has these names, and a URL cannot carry them.
+    fn stock_path(&self, name: StockName) -> Result<String, Error> {
+        let path = with_query(&format!("/stocks/{}", url_encoded(name.as_str())), [self.consistency()]);
+        if !matches!(name.as_str(), "." | "..") {
+            return Ok(path);
+        }
+        let failure = Failure::Api(ApiError::new(ErrorKind::StockNotFound, "stock not found"));
+        Err(Error::Failed(Box::new(LastAttempt { url: path, request_id: new_request_id(), failure })))
     }
 
     /// The query parameter that accepts stale values, if this client does.

@@ -28,6 +28,14 @@ async fn ready_keeps_asking_only_with_wait_s() {
 }
 
 #[tokio::test]
+async fn a_name_that_a_url_cannot_carry_is_an_unknown_stock() {
+    let fake = Fake::start().await;
+    for name in [".", ".."] {
+        ended(&bazaar(&fake, &["query", name]).await, 5, "stock not found; list all stocks with");
+    }
+}
+
+#[tokio::test]
 async fn a_query_shows_an_old_value_only_with_stale_and_marks_it() {
     let fake = Fake::start().await;
     assert_eq!(report(&fake, "query BoarCo --stale", &[]).await["stale"], false);
