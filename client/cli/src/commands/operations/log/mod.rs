@@ -86,7 +86,7 @@ pub struct LogArgs {
     /// Maximum number of entries. With --follow, the number of earlier entries to show first.
     #[arg(long, default_value_t = 20, value_name = "ENTRIES", value_parser = clap::value_parser!(u64).range(1..=ENTRIES_MAX))]
     pub limit: u64,
-    /// Keep showing new entries until Ctrl-C.
+    /// Keep showing new entries until Ctrl-C, and then exit with 0.
     #[arg(long, short)]
     pub follow: bool,
     /// Read the data directory of a stopped replica.

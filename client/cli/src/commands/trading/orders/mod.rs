@@ -89,7 +89,7 @@ pub struct OrdersArgs {
     /// Show only orders of this account.
     #[arg(long, value_name = "ID")]
     pub account: Option<AccountId>,
-    /// Keep showing new orders until Ctrl-C.
+    /// Keep showing new orders until Ctrl-C, and then exit with 0.
     #[arg(long, short)]
     pub follow: bool,
     /// Show all events, including holds and stock changes. Events are numbered separately and listed from the first.
