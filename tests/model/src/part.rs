@@ -2,10 +2,15 @@
 
 use std::{
     cell::Cell,
-    hash::{DefaultHasher, Hash, Hasher},
+    hash::{BuildHasher, Hash, Hasher},
     ops::Deref,
     rc::Rc,
 };
+
+/// Hashes a state or a part of it, the same way in every run.
+pub(crate) fn fingerprint_of(value: impl Hash) -> u64 {
+    foldhash::quality::FixedState::default().hash_one(value)
+}
 
 /// Cloning is cheap: it does not copy the value.
 #[derive(Debug)]
@@ -54,11 +59,7 @@ impl<T> Deref for Part<T> {
 
 impl<T: Hash> Hash for Part<T> {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        let hash = self.0.hash.get().unwrap_or_else(|| {
-            let mut hasher = DefaultHasher::new();
-            self.0.value.hash(&mut hasher);
-            hasher.finish()
-        });
+        let hash = self.0.hash.get().unwrap_or_else(|| fingerprint_of(&self.0.value));
         self.0.hash.set(Some(hash));
         hash.hash(state);
     }

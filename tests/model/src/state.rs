@@ -1,7 +1,7 @@
 //! The state of all processes and messages at one moment.
 
 use std::{
-    hash::{DefaultHasher, Hash, Hasher},
+    hash::{Hash, Hasher},
     rc::Rc,
 };
 
@@ -13,7 +13,7 @@ use crate::{
     bounds::Bounds,
     link::Link,
     log::{FIRST_INDEX, Log},
-    part::Part,
+    part::{Part, fingerprint_of},
     replica::Replica,
 };
 
@@ -164,9 +164,7 @@ impl State {
 
     /// Identifies the state. States with the same behavior have the same fingerprint.
     pub fn fingerprint(&self) -> u64 {
-        let mut hasher = DefaultHasher::new();
-        (&self.log, self.term, self.elected_replica, &self.replicas, &self.catalog).hash(&mut hasher);
-        (&self.frontends, self.shown, self.spent, self.slow).hash(&mut hasher);
-        hasher.finish()
+        let raft = (&self.log, self.term, self.elected_replica, &self.replicas);
+        fingerprint_of((raft, &self.catalog, &self.frontends, self.shown, self.spent, self.slow))
     }
 }

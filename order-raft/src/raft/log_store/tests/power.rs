@@ -135,7 +135,7 @@ impl History {
                 }
             }
             match lost {
-                Lost::Padding => bytes.extend([PADDING; AHEAD_BYTES]),
+                Lost::Padding => bytes.extend_from_slice(&[PADDING; AHEAD_BYTES]),
                 Lost::Zeros => {}
                 Lost::ZerosOrEnd => bytes.truncate(end),
             }
