@@ -112,3 +112,65 @@ impl SavedStocks {
 fn invalid(why: impl std::fmt::Display) -> Failure {
     Failure::Broken(format!("invalid response: {why}"))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A list of the stocks `S0`, `S1` and so on.
+    fn stocks(count: usize) -> String {
+        let fields = r#""price":1,"quantity":1,"on_hand":1,"open":true,"trade_volume":0,"version":1,"held":0"#;
+        let stock = |number| format!(r#"{{"name":"S{number}",{fields},"sellers":"anyone"}}"#);
+        format!("[{}]", Vec::from_iter((0..count).map(stock)).join(" , "))
+    }
+
+    /// The names on each page, until `pages_max` have been taken.
+    fn pages(response: &str, prefix: &str, pages_max: usize) -> Result<Vec<Vec<String>>> {
+        let mut saved = SavedStocks::default();
+        response.as_bytes().chunks(1_000).for_each(|chunk| saved.save(chunk));
+        let mut pages = Vec::new();
+        saved.read(prefix, &mut |page| {
+            pages.push(page.iter().map(|stock| stock.name.to_string()).collect());
+            pages.len() < pages_max
+        })?;
+        Ok(pages)
+    }
+
+    #[test]
+    fn stocks_arrive_in_pages_until_the_reader_has_enough() {
+        let count = 3 * PAGE_STOCKS_MAX + 1;
+        let response = format!(r#"{{"data":{}}}"#, stocks(count));
+        assert!(response.len() > 4 * VALUE_BYTES_MAX, "the buffer must be refilled");
+        let names = Vec::from_iter((0..count).map(|number| format!("S{number}")));
+        assert_eq!(pages(&response, "", usize::MAX).unwrap(), Vec::from_iter(names.chunks(PAGE_STOCKS_MAX)));
+        assert_eq!(pages(&response, "", 1).unwrap(), [&names[..PAGE_STOCKS_MAX]]);
+        assert_eq!(pages(&response, "S300", usize::MAX).unwrap(), [["S300", "S3000"]]);
+    }
+
+    #[test]
+    fn the_fields_of_a_later_server_are_skipped() {
+        let response = format!(r#"{{ "a": {{"data": [1]}}, "b": 2, "data": {}, "c": 3 }}"#, stocks(2));
+        assert_eq!(pages(&response, "", usize::MAX).unwrap(), [["S0", "S1"]]);
+    }
+
+    #[test]
+    fn a_response_that_is_cut_short_or_is_no_list_is_invalid() {
+        let open = format!(r#"{{"data":{}"#, stocks(1).trim_end_matches(']'));
+        for (response, reason) in [
+            ("<html>", "expected '{'"),
+            (r#"{"data":{}}"#, "expected '['"),
+            (open.as_str(), "expected ','"),
+            (format!("{open},").as_str(), "it ends early"),
+        ] {
+            assert_eq!(pages(response, "", 1).unwrap_err().to_string(), format!("invalid response: {reason}"));
+        }
+    }
+
+    #[test]
+    fn a_failed_write_is_reported_even_if_later_ones_succeed() {
+        let mut saved = SavedStocks { written: Err(io::Error::other("disk full")), ..SavedStocks::default() };
+        saved.save(br#"{"data":[]}"#);
+        let error = saved.read("", &mut |_| true).unwrap_err();
+        assert_eq!(format!("{error:#}"), "cannot write a temporary file; check TMPDIR: disk full");
+    }
+}

@@ -225,6 +225,9 @@ mod tests {
             (Bazaar::builder([""; 0]), "no frontend URL"),
             (Bazaar::builder(["localhost:8080"]), "invalid frontend URL 'localhost:8080'"),
             (Bazaar::builder(["http://localhost/?a"]), "invalid frontend URL"),
+            (Bazaar::builder(["ftp://localhost"]), "invalid frontend URL"),
+            (Bazaar::builder(["http://localhost/#a"]), "invalid frontend URL"),
+            (local().token("two words"), "has invalid characters"),
             (remote().token("secret"), "refusing to send the token unencrypted to http://10.0.0.1:1"),
             (Bazaar::builder(["http://me:secret@localhost"]), "contains a user name or password"),
             (local().token(" \n"), "the token is empty"),
@@ -237,5 +240,18 @@ mod tests {
         for builder in [remote(), local().token("secret\n"), remote().token("secret").token_over_http()] {
             assert!(!format!("{builder:?} {:?}", builder.clone().build().unwrap()).contains("secret"));
         }
+    }
+
+    #[test]
+    fn the_header_with_the_token_is_hidden_from_logs() {
+        assert!(
+            Bazaar::builder(["http://localhost:1"]).token("secret").headers().unwrap()[AUTHORIZATION].is_sensitive()
+        );
+    }
+
+    #[test]
+    fn urls_are_checked_for_a_custom_transport_too() {
+        let error = Bazaar::builder([""; 0]).build_with(Arc::new(|_, _| unreachable!())).unwrap_err();
+        assert!(error.to_string().contains("no frontend URL"), "{error}");
     }
 }

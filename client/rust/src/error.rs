@@ -300,4 +300,28 @@ mod tests {
             !Failure::Untrusted(rustls::CertificateError::UnknownIssuer.into()).leaves_trade_unknown(Attempt::First)
         );
     }
+
+    #[test]
+    fn a_refusal_that_never_reached_the_leader_leaves_only_a_retry_unknown() {
+        for kind in [ErrorKind::NotFound, ErrorKind::InvalidRequest, ErrorKind::Unauthenticated] {
+            let unknown = [Attempt::First, Attempt::MaybeRetry].map(|it| api_failure(kind).leaves_trade_unknown(it));
+            assert_eq!(unknown, [false, true], "{kind:?}");
+        }
+        let no_leader = ApiError::new(ErrorKind::NoLeader, "for a test").with_outcome(CommitStatus::NotApplied);
+        assert!(Failure::Api(no_leader).leaves_trade_unknown(Attempt::MaybeRetry));
+    }
+
+    #[test]
+    fn a_rejected_certificate_or_token_is_a_denial() {
+        let alert = |alert| Failure::Untrusted(rustls::Error::AlertReceived(alert));
+        for (failure, text) in [
+            (alert(AlertDescription::CertificateRequired), "not permitted without a certificate"),
+            (alert(AlertDescription::UnknownCA), "not permitted with this certificate (UnknownCA)"),
+            (api_failure(ErrorKind::Unauthenticated), "not permitted: for a test"),
+            (api_failure(ErrorKind::Forbidden), "not permitted: for a test"),
+        ] {
+            assert_eq!((failure.is_denied(), failure.to_string().as_str()), (true, text));
+        }
+        assert!(!Failure::Timeout.is_denied() && !api_failure(ErrorKind::NotFound).is_denied());
+    }
 }

@@ -259,3 +259,23 @@ impl Connection {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use futures::FutureExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn the_wait_before_a_reconnect_doubles_up_to_its_maximum() {
+        let transport: crate::Transport = Arc::new(|_, _| panic!("the feed did not wait"));
+        let bazaar = Bazaar::builder(["http://localhost:1"]).build_with(transport).unwrap();
+        let cursor = Cursor { number: 0, cluster: None };
+        let mut reader = Reader { bazaar, path: String::new(), cursor, connection: None, wait: Duration::ZERO };
+        let waits = [(); 8].map(|()| reader.disconnect().as_millis());
+        assert_eq!(waits, [100, 200, 400, 800, 1_600, 3_200, 5_000, 5_000]);
+        assert!(reader.step::<u64>().now_or_never().is_none());
+    }
+}

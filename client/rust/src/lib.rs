@@ -64,6 +64,8 @@ mod pages;
 #[doc(hidden)]
 pub mod retry;
 mod sse;
+#[cfg(test)]
+mod tests;
 pub mod types;
 
 #[doc(hidden)]

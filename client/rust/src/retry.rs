@@ -81,6 +81,8 @@ mod tests {
             Failure::Broken("reset".into()),
             api_failure(ErrorKind::NoLeader),
             api_failure(ErrorKind::OutcomeUnknown),
+            Failure::Foreign { status: 408, text: String::new() },
+            Failure::Foreign { status: 429, text: String::new() },
             Failure::Foreign { status: 503, text: String::new() },
             Failure::Foreign { status: 502, text: "Bad Gateway".into() },
         ] {
@@ -118,5 +120,23 @@ mod tests {
         assert_eq!(wait(1_000_000), Some(WAIT_MAX));
         assert_eq!(wait_after(&Failure::Refused(String::new()), 1, BUDGET, BUDGET), None);
         assert_eq!(wait_after(&Failure::Refused(String::new()), 1, Duration::ZERO, Duration::ZERO), None);
+    }
+
+    #[tokio::test]
+    async fn waiting_leaves_room_for_only_a_few_attempts() {
+        let mut attempts = 0;
+        let fail = || {
+            attempts += 1;
+            async { Err::<(), _>(Failure::Timeout) }
+        };
+        let Attempted { retries, .. } = retrying(2 * WAIT_FIRST + WAIT_FIRST / 2, fail).await;
+        assert!(attempts <= 2 && retries == attempts - 1, "{attempts} attempts, {retries} retries");
+    }
+
+    #[test]
+    fn jitter_adds_up_to_half() {
+        let waits = [(); 100].map(|()| with_jitter(WAIT_MAX));
+        assert!(waits.iter().all(|wait| (WAIT_MAX..=WAIT_MAX * 3 / 2).contains(wait)), "{waits:?}");
+        assert!(waits.iter().any(|wait| *wait != waits[0]));
     }
 }

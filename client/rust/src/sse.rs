@@ -67,6 +67,8 @@ mod tests {
         let half = "x".repeat(LINE_BYTES_MAX / 2);
         let event = first(vec![Ok(":"), Ok(&half), Ok("\ndata: "), Ok(&half), Ok("\n\n")]).await.unwrap();
         assert_eq!(event.data.as_ref(), Some(&half));
+        let longest = first(vec![Ok(":"), Ok(&half), Ok(&half[1..]), Ok("\ndata: a\n\n")]).await.unwrap();
+        assert_eq!(longest.data.as_deref(), Some("a"));
         let failure = first(vec![Ok("data: "), Ok(&half), Ok(&half)]).await.unwrap_err();
         assert!(!failure.is_retryable() && failure.to_string().contains("a line has more than"), "{failure}");
         assert_eq!(first(vec![Ok("data: half"), Err(Failure::Timeout)]).await.unwrap_err(), Failure::Timeout);

@@ -167,4 +167,39 @@ mod tests {
         assert_eq!(failed(audit_of(&[line(1, 1), line(2, 2)]), 2), ["keys are unique"]);
         assert_eq!(failed(audit_of(&[line(1, 1), order(2, Side::Buy, 3), line(3, 1)]), 3), ["keys are unique"]);
     }
+
+    fn details(orders: &[OrderView]) -> Vec<String> {
+        audit_of(orders).rows(0).into_iter().map(|row| row.details).collect()
+    }
+
+    #[test]
+    fn consecutive_returns_may_share_a_key_if_they_return_different_buys() {
+        let back = |number, key, buy| OrderView {
+            key: IdempotencyKey::new(key).unwrap(),
+            returns: Some(buy),
+            ..order(number, Side::Sell, number + 1)
+        };
+        assert_eq!(details(&[back(1, "a", 7), back(2, "a", 8), back(3, "b", 9)]), ["1..3", "2 keys", "1 traded stock"]);
+        assert_eq!(details(&[back(1, "a", 7), back(2, "a", 7)])[1], "order 2 reuses the key of order 1");
+    }
+
+    #[test]
+    fn an_order_from_the_past_is_not_blamed_on_those_after_it() {
+        let orders = [(1, 2), (2, 9), (1, 3), (3, 4)].map(|(number, version)| order(number, Side::Buy, version));
+        let versions = "order 1 set BoarCo to version 3, but it already had 9; \
+            order 3 set BoarCo to version 4, but it already had 9";
+        assert_eq!(details(&orders), ["order 1 follows order 2", "order 1 reuses the key of order 1", versions]);
+    }
+
+    #[test]
+    fn only_the_first_problems_are_recorded() {
+        // Every order follows a gap, has the version of a new stock, and shares its key with one other order.
+        let pairs = PROBLEMS_MAX as u64 + 1;
+        let wrong = |index| OrderView { number: 2 * index + 2, ..order(index % pairs, Side::Buy, 1) };
+        let details = details(&Vec::from_iter((0..2 * pairs).map(wrong)));
+        assert!(details.iter().all(|text| text.ends_with(&format!("; and {} more", PROBLEMS_MAX - 3))), "{details:?}");
+        let first =
+            (1..=3).map(|index| format!("order {} reuses the key of order {}; ", 2 * (pairs + index), 2 * index));
+        assert!(details[1].starts_with(&String::from_iter(first)), "{details:?}");
+    }
 }

@@ -367,4 +367,66 @@ mod tests {
         let none = StockCopies { replicas: vec![], ..copies(&stock()) };
         assert_eq!(failed(&none, &events()), [REBUILT]);
     }
+
+    /// What is said about a replica that has these stocks after these events.
+    fn rebuilt(stocks: &[InventoryStock], events: &[EventView]) -> String {
+        let stocks = stocks.iter().map(|stock| (stock.name, stock.clone())).collect();
+        let replicas = vec![(1, Ok(Inventory { events: events.last().map_or(0, |event| event.number), stocks }))];
+        let mut rebuilt = Rebuilt::new(&replicas);
+        events.iter().for_each(|event| rebuilt.take(event));
+        rebuilt.row().details
+    }
+
+    #[test]
+    fn a_stock_without_events_and_events_without_a_stock_are_named() {
+        let unexplained = "replica 1: BoarCo: the events give 0 on hand and 0 held, but it has 94 and 0";
+        assert_eq!(rebuilt(&[stock()], &[]), unexplained);
+        assert_eq!(rebuilt(&[], &events()), "replica 1: BoarCo has events but no stock");
+    }
+
+    #[test]
+    fn only_the_first_gap_is_named() {
+        let events = [event(1, 100, 0), event(3, -10, 0), event(5, 4, 0)];
+        assert_eq!(rebuilt(&[InventoryStock { version: 6, ..stock() }], &events), "event 3 follows event 1");
+    }
+
+    #[test]
+    fn held_units_add_up_and_the_volume_stops_at_its_maximum() {
+        let holds = [events(), vec![event(5, 0, 3), event(6, 0, -1)]].concat();
+        assert_eq!(rebuilt(&[InventoryStock { held: 2, ..stock() }], &holds), "1 listed stock");
+
+        let replicas = copies(&InventoryStock { trade_volume: STOCK_QUANTITY_MAX, ..stock() }).replicas;
+        let mut busy = Rebuilt::new(&replicas);
+        busy.sums.insert(name(), Sums { volume: STOCK_QUANTITY_MAX.into(), ..Sums::default() });
+        events().iter().for_each(|event| busy.take(event));
+        assert_eq!(busy.row().details, "1 listed stock");
+    }
+
+    #[test]
+    fn the_replica_that_lags_is_named_even_if_it_is_the_first() {
+        let mut lagging = copies(&stock());
+        lagging.replicas[0] = copies(&InventoryStock { version: 4, held: 2, ..stock() }).replicas.remove(0);
+        let expected = "BoarCo: replica 2 has 94 at version 5, replica 1 has 94 + 2 held at version 4";
+        assert_eq!(agreement(&lagging.replicas, &lagging).details, expected);
+    }
+
+    #[test]
+    fn the_earlier_copy_passes_only_if_the_stock_has_a_new_version() {
+        let earlier = copies(&stock());
+        for (version, passed) in [(6, true), (5, false)] {
+            let replicas = copies(&InventoryStock { version, quantity: 90, ..stock() }).replicas;
+            assert_eq!(agreement(&earlier.replicas, &StockCopies { replicas, ..earlier.clone() }).passed, passed);
+        }
+    }
+
+    #[test]
+    fn a_stock_that_no_replica_has_is_named_only_if_a_replica_could_be_read() {
+        for (inventory, expected) in [
+            (Ok(Inventory::default()), "BoarCo: the catalog has it, but no replica does"),
+            (Err("timeout".into()), "cannot read the stocks of replica 1: timeout"),
+        ] {
+            let copies = StockCopies { replicas: vec![(1, inventory)], frontends: vec![], ..copies(&stock()) };
+            assert_eq!(agreement(&copies.replicas, &copies).details, expected);
+        }
+    }
 }

@@ -4,6 +4,8 @@ mod csv;
 mod items;
 mod json;
 mod table;
+#[cfg(test)]
+mod tests;
 
 use std::ops::Range;
 

@@ -1,0 +1,271 @@
+//! Runs the client against scripted frontends.
+
+use std::{
+    collections::{HashMap, VecDeque},
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use serde_json::{Value, json};
+use tokio::{
+    io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
+    net::{TcpListener, TcpStream},
+};
+
+use crate::{types::*, *};
+
+const PROBE: &str = "GET /readyz?trading=true";
+
+#[derive(Debug, Clone)]
+struct Request {
+    /// The method and the target.
+    line: String,
+    headers: HashMap<String, String>,
+}
+
+#[derive(Default)]
+struct Script {
+    responses: VecDeque<String>,
+    requests: Vec<Request>,
+}
+
+/// Answers each request with the next response of its script. After the last one, it closes each connection.
+struct Frontend {
+    url: String,
+    script: Arc<Mutex<Script>>,
+}
+
+impl Frontend {
+    async fn start(responses: impl IntoIterator<Item = String>) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let frontend = Self { url: format!("http://{}", listener.local_addr().unwrap()), script: Arc::default() };
+        frontend.then(responses);
+        let script = Arc::clone(&frontend.script);
+        tokio::spawn(async move {
+            loop {
+                respond(listener.accept().await.unwrap().0, &script).await;
+            }
+        });
+        frontend
+    }
+
+    fn then(&self, responses: impl IntoIterator<Item = String>) {
+        self.script.lock().unwrap().responses.extend(responses);
+    }
+
+    fn client(&self) -> Bazaar {
+        Bazaar::new(&self.url).unwrap()
+    }
+
+    /// The requests since the last call.
+    fn requests(&self) -> Vec<Request> {
+        std::mem::take(&mut self.script.lock().unwrap().requests)
+    }
+
+    fn lines(&self) -> Vec<String> {
+        self.requests().into_iter().map(|request| request.line).collect()
+    }
+}
+
+async fn respond(socket: TcpStream, script: &Mutex<Script>) -> Option<()> {
+    let mut lines = BufReader::new(socket).lines();
+    let line = lines.next_line().await.ok()??.replace(" HTTP/1.1", "");
+    let mut headers = HashMap::new();
+    while let Some((name, value)) = lines.next_line().await.ok()??.split_once(": ") {
+        headers.insert(name.to_owned(), value.to_owned());
+    }
+    let mut socket = lines.into_inner();
+    let mut body = vec![0; headers.get("content-length").map_or(0, |length| length.parse().unwrap())];
+    socket.read_exact(&mut body).await.ok()?;
+    script.lock().unwrap().requests.push(Request { line, headers });
+    let response = script.lock().unwrap().responses.pop_front()?;
+    socket.write_all(response.as_bytes()).await.ok()
+}
+
+/// Each of the `headers` ends with a line break.
+fn response(status: u16, headers: &str, body: impl std::fmt::Display) -> String {
+    format!("HTTP/1.1 {status} X\r\nconnection: close\r\n{headers}\r\n{body}")
+}
+
+fn ok() -> String {
+    response(200, "", "")
+}
+
+fn error(kind: ErrorKind) -> String {
+    response(kind.status(), "", json!({"error": ApiError::new(kind, "for a test")}))
+}
+
+fn order(number: u64) -> Value {
+    json!({
+        "number": number, "time": "2026-03-01T09:30:00.000Z", "name": "lamp", "type": "buy", "quantity": 1, "price": 1,
+        "stock_version": 2, "key": "k",
+    })
+}
+
+fn buy() -> TradeBody {
+    TradeBody::new("lamp".parse().unwrap(), Side::Buy, Quantity::new(1).unwrap())
+}
+
+fn stream(messages: &str) -> String {
+    response(200, "content-type: text/event-stream\r\n", messages)
+}
+
+/// A client without retries.
+fn client_of(frontends: &[&Frontend]) -> Bazaar {
+    Bazaar::builder(frontends.iter().map(|frontend| &frontend.url)).build().unwrap().retry_for(Duration::ZERO)
+}
+
+#[tokio::test]
+async fn a_ready_frontend_is_preferred_to_one_that_only_responds_and_that_to_a_broken_one() {
+    for (best, other) in [(ok(), error(ErrorKind::NoQuorum)), (error(ErrorKind::NoQuorum), response(502, "", ""))] {
+        let first = Frontend::start([other.clone()]).await;
+        let best = Frontend::start([best]).await;
+        let last = Frontend::start([other]).await;
+        assert_eq!(client_of(&[&first, &best, &last]).choose().await, best.url);
+        assert_eq!(best.lines(), [PROBE]);
+    }
+}
+
+#[tokio::test]
+async fn frontends_are_probed_again_only_after_a_failure_that_another_one_may_not_have() {
+    for (result, is_probed) in [
+        (ok(), false),
+        (error(ErrorKind::Forbidden), false),
+        (error(ErrorKind::NoLeader), true),
+        (response(500, "", "from a proxy"), true),
+    ] {
+        let broken = Frontend::start([]).await;
+        let frontend = Frontend::start([ok(), result.clone(), ok()]).await;
+        let bazaar = client_of(&[&broken, &frontend]);
+        if let Err(error) = bazaar.get_liveness().await {
+            assert!(error.to_string().starts_with(&format!("{}/livez: ", frontend.url)), "{error}");
+        }
+        assert_eq!(frontend.lines(), [PROBE, "GET /livez"]);
+        bazaar.choose().await;
+        assert_eq!(frontend.lines().len(), usize::from(is_probed), "{result}");
+    }
+}
+
+#[tokio::test]
+async fn a_denied_retry_has_an_unknown_outcome_only_if_the_first_attempt_may_have_happened() {
+    for (first, is_unknown) in [(ErrorKind::OutcomeUnknown, true), (ErrorKind::RequestTimeout, false)] {
+        let frontend = Frontend::start([error(first), error(ErrorKind::Unauthenticated)]).await;
+        let key = new_key();
+        let error = frontend.client().create_order(&key, &buy()).await.unwrap_err();
+        assert_eq!(error.kind(), Some(ErrorKind::Unauthenticated));
+        assert_eq!(matches!(error, Error::UnknownOutcome { .. }), is_unknown, "{error}");
+        let [first, retry] = &frontend.requests()[..] else { panic!("expected two attempts") };
+        assert_eq!(first.headers, retry.headers);
+        assert_eq!(first.headers["idempotency-key"], key.as_str());
+        assert!(error.to_string().contains(&first.headers["x-request-id"]), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn the_token_does_not_follow_a_redirect() {
+    let elsewhere = Frontend::start([ok()]).await;
+    let frontend = Frontend::start([response(307, &format!("location: {}/\r\n", elsewhere.url), "")]).await;
+    let bazaar = Bazaar::builder([format!("{}/shop/", frontend.url)]).token(" secret\n").build().unwrap();
+    assert_eq!(Failure::from(bazaar.get_liveness().await.unwrap_err()).status(), Some(307));
+    let request = &frontend.requests()[0];
+    assert_eq!([&request.line, &request.headers["authorization"]], ["GET /shop/livez", "Bearer secret"]);
+    assert!(elsewhere.requests().is_empty());
+}
+
+#[tokio::test]
+async fn an_etag_that_no_header_can_carry_is_an_invalid_request() {
+    let frontend = Frontend::start([]).await;
+    let error = client_of(&[&frontend]).create_order_if_unchanged(&new_key(), &buy(), "a\nb").await.unwrap_err();
+    assert!(matches!(error, Error::Failed(_)) && error.kind() == Some(ErrorKind::InvalidRequest), "{error}");
+    assert!(frontend.requests().is_empty());
+}
+
+#[tokio::test]
+async fn a_reply_has_what_the_headers_say() {
+    let frontend = Frontend::start([]).await;
+    let reply = async |headers| {
+        frontend.then([response(200, headers, json!({"data": order(1)}))]);
+        let Reply { replayed, cluster_id, etag, cache, stale, .. } = frontend.client().get_order(1).await.unwrap();
+        json!([replayed, cluster_id, etag, cache, stale])
+    };
+    for (headers, expected) in [
+        ("", json!([false, null, null, null, false])),
+        ("idempotency-replayed: true\r\nx-cluster-id: c1\r\n", json!([true, "c1", null, null, false])),
+        ("etag: \"7\"\r\nx-cache: hit\r\nx-consistency: stale\r\n", json!([false, null, "\"7\"", "hit", true])),
+        ("x-cache: miss\r\n", json!([false, null, null, "miss", false])),
+        ("x-cache: bypass\r\n", json!([false, null, null, "bypass", false])),
+    ] {
+        assert_eq!(reply(headers).await, expected);
+    }
+}
+
+#[tokio::test]
+async fn every_argument_of_a_read_reaches_the_frontend() {
+    let frontend = Frontend::start([]).await;
+    let bazaar = client_of(&[&frontend]);
+    let (name, account) = (Some("a/b".parse().unwrap()), Some("c&d".parse().unwrap()));
+    let orders = OrderFilter { name, account: account.clone(), after: Some(2), before: Some(9), newest_first: false };
+    let holds = BasketFilter { account: account.clone(), made_by: Some("web".parse().unwrap()), after: Some(3) };
+    let events = EventFilter { name, account: account.clone(), after: Some(4), since: Some(Timestamp::default()) };
+    // The frontend closes each connection, so all of them fail.
+    bazaar.accept_stale().get_stock(name.unwrap()).await.unwrap_err();
+    bazaar.accept_stale().get_stocks().await.unwrap_err();
+    bazaar.accept_stale().list_stocks("a/", name).next_page(0).await.unwrap_err();
+    for key in [".", "..", "a/b"] {
+        bazaar.get_order_by_key(&key.parse().unwrap()).await.unwrap_err();
+    }
+    bazaar.list_orders(&orders).take(1_001).await.unwrap_err();
+    bazaar.list_orders(&OrderFilter { newest_first: true, ..orders }).take(5).await.unwrap_err();
+    bazaar.list_baskets(&holds).take(5).await.unwrap_err();
+    bazaar.list_events(&events).take(5).await.unwrap_err();
+    bazaar.list_positions(account.as_ref().unwrap(), name).take(5).await.unwrap_err();
+    bazaar.stream_orders(Start::Beginning, account.as_ref()).await.unwrap_err();
+    bazaar.stream_events(Start::Now, account.as_ref()).await.unwrap_err();
+    bazaar.get_readiness().await.unwrap_err();
+    let expected = [
+        "GET /stocks/a%2Fb?consistency=stale",
+        "GET /stocks?consistency=stale",
+        "GET /stocks?prefix=a%2F&consistency=stale&limit=1&after=a%2Fb",
+        "GET /orders/by-key/%22.%22",
+        "GET /orders/by-key/%22..%22",
+        "GET /orders/by-key/a%2Fb",
+        "GET /orders?name=a%2Fb&account=c%26d&before=9&limit=1000&after=2",
+        "GET /orders?name=a%2Fb&account=c%26d&order=desc&after=2&limit=5&before=9",
+        "GET /baskets?account=c%26d&token=web&limit=5&after=3",
+        "GET /events?name=a%2Fb&account=c%26d&since=1970-01-01T00%3A00%3A00.000Z&limit=5&after=4",
+        "GET /accounts/c%26d?limit=5&after=a%2Fb",
+        "GET /orders/stream?account=c%26d&after=0",
+        "GET /events/stream?account=c%26d",
+        PROBE,
+    ];
+    assert_eq!(frontend.lines(), expected);
+}
+
+#[tokio::test]
+async fn a_list_stays_with_its_cluster_and_advances_only_past_the_items_that_it_returns() {
+    let page = |number, headers| response(200, headers, json!({"data": [order(number)], "next_after": number}));
+    let pages = [page(1, "x-cluster-id: c1\r\n"), page(2, ""), error(ErrorKind::WrongCluster)];
+    let frontend = Frontend::start(pages).await;
+    let mut orders = frontend.client().list_orders(&OrderFilter::default());
+    assert_eq!(orders.take(1).await.unwrap()[0].number, 1);
+    assert_eq!(orders.take(2).await.unwrap_err().kind(), Some(ErrorKind::WrongCluster));
+    assert_eq!(orders.cursor(), Some(1));
+    let clusters = frontend.requests().into_iter().map(|mut request| request.headers.remove("x-cluster-id"));
+    assert_eq!(json!(Vec::from_iter(clusters)), json!([null, "c1", "c1"]));
+}
+
+#[tokio::test]
+async fn a_feed_resumes_at_its_cursor_with_a_short_wait_after_each_item() {
+    let item = |number| stream(&format!("event: later\ndata: x\n\nid: {number}\ndata: {}\n\n", order(number)));
+    let broken = Frontend::start([]).await;
+    let frontend = Frontend::start([ok(), item(1), ok(), item(2), ok(), item(3)]).await;
+    let mut feed = client_of(&[&broken, &frontend]).stream_orders(Start::Beginning, None).await.unwrap();
+    let (report, reports) = std::sync::mpsc::channel();
+    feed.on_disconnect(move |cursor, _, wait| report.send((cursor.number, wait.as_millis())).unwrap());
+    for number in 1..=3 {
+        assert_eq!(feed.next().await.unwrap().number, number);
+    }
+    assert_eq!(Vec::from_iter(reports.try_iter()), [(1, 100), (2, 100)]);
+    let expected = (0..3).flat_map(|after| [PROBE.to_owned(), format!("GET /orders/stream?after={after}")]);
+    assert_eq!(frontend.lines(), Vec::from_iter(expected));
+}
