@@ -260,5 +260,6 @@ mod tests {
         assert_eq!(address("0.0.0.0:8080"), "127.0.0.1:8080");
         assert_eq!(address("[::]:8080"), "[::1]:8080");
         assert_eq!(address("10.0.0.1:8080"), "10.0.0.1:8080");
+        assert_eq!(address("[fd00::1]:8080"), "[fd00::1]:8080");
     }
 }

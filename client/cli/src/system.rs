@@ -120,3 +120,83 @@ pub(crate) fn ignores_hangup() -> bool {
         std::process::Command::new("/bin/sh").args(["-c", "kill -HUP $$"]).status().is_ok_and(|end| end.success())
     }
 }
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use std::{
+        io::{Read, Write},
+        os::unix::{fs::symlink, process::CommandExt},
+        process::{Child, Command, Stdio},
+        time::Instant,
+    };
+
+    use rustix::process::{Signal, kill_process};
+
+    use super::*;
+
+    const NAME: &str = "MARK_OF_A_TEST";
+
+    /// A shell that waits for input. It is killed when it is dropped.
+    struct Shell(Child);
+
+    impl Shell {
+        /// Starts it under this name, with no other variables than these.
+        fn start(name: &str, variables: &[(&str, &str)]) -> Self {
+            let directory = tempfile::tempdir().unwrap();
+            let program = directory.path().join(name);
+            symlink("/bin/sh", &program).unwrap();
+            let mut command = Command::new(program);
+            command.arg0("sh").env_clear().envs(variables.iter().copied()).process_group(0);
+            let mut shell = Self(command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap());
+            // Its reply shows that exec is over.
+            shell.0.stdin.as_mut().unwrap().write_all(b"echo\n").unwrap();
+            shell.0.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+            shell
+        }
+
+        fn signal_and_await(&self, signal: Signal, state: ProcessState) {
+            kill_process(rustix::process::Pid::from_child(&self.0), signal).unwrap();
+            let began = Instant::now();
+            while process_state(self.0.id()).unwrap() != state {
+                assert!(began.elapsed() < Duration::from_secs(60), "the shell never became {state:?}");
+                sleep(ENVIRONMENT_PAUSE);
+            }
+        }
+    }
+
+    impl Drop for Shell {
+        fn drop(&mut self) {
+            self.0.kill().and_then(|()| self.0.wait()).unwrap();
+        }
+    }
+
+    #[test]
+    fn a_process_is_running_paused_or_has_exited_even_before_it_is_reaped() {
+        let mut shell = Shell::start("shell", &[]);
+        let pid = shell.0.id();
+        assert_eq!((process_state(pid).unwrap(), is_suspended(pid)), (ProcessState::Running, false));
+        shell.signal_and_await(Signal::STOP, ProcessState::Paused);
+        assert!(is_suspended(pid));
+        shell.signal_and_await(Signal::KILL, ProcessState::Exited);
+        shell.0.wait().unwrap();
+        assert_eq!(process_state(pid).unwrap(), ProcessState::Exited);
+    }
+
+    #[test]
+    fn a_candidate_has_the_variable_or_is_a_live_server_without_an_environment() {
+        let shells = [
+            Shell::start("shell", &[(NAME, "a=b")]),
+            Shell::start("bazaar-in-exec", &[]),
+            Shell::start("bazaar-other", &[(&format!("{NAME}_TOO"), "a")]),
+            Shell::start("shell", &[]),
+            Shell::start("bazaar-zombie", &[]),
+        ];
+        shells[4].signal_and_await(Signal::KILL, ProcessState::Exited);
+        let pids = shells.each_ref().map(|shell| shell.0.id());
+        let candidates = candidates_with_variable(NAME).unwrap();
+        assert_eq!(pids.map(|pid| candidates.contains(&pid)), [true, true, false, false, false]);
+        assert_eq!(variable_of_group_leader(pids[0], NAME).unwrap().as_deref(), Some("a=b"));
+        assert_eq!(variable_of_group_leader(pids[2], NAME).unwrap(), None);
+        assert!(shares_namespace(pids[0], "pid") && !shares_namespace(u32::MAX, "pid"));
+    }
+}

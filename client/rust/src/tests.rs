@@ -118,11 +118,14 @@ fn client_of(frontends: &[&Frontend]) -> Bazaar {
 #[tokio::test]
 async fn a_ready_frontend_is_preferred_to_one_that_only_responds_and_that_to_a_broken_one() {
     for (best, other) in [(ok(), error(ErrorKind::NoQuorum)), (error(ErrorKind::NoQuorum), response(502, "", ""))] {
-        let first = Frontend::start([other.clone()]).await;
-        let best = Frontend::start([best]).await;
-        let last = Frontend::start([other]).await;
-        assert_eq!(client_of(&[&first, &best, &last]).choose().await, best.url);
-        assert_eq!(best.lines(), [PROBE]);
+        for place in 0..3 {
+            let best = Frontend::start([best.clone()]).await;
+            let other = Frontend::start([other.clone(), other.clone()]).await;
+            let mut frontends = [&other; 3];
+            frontends[place] = &best;
+            assert_eq!(client_of(&frontends).choose().await, best.url);
+            assert_eq!(best.lines(), [PROBE]);
+        }
     }
 }
 

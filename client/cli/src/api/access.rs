@@ -195,3 +195,31 @@ impl Access {
         self.variables.iter().map(|(name, value)| (*name, value.as_str()))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn access(args: AccessArgs) -> Access {
+        let bundle = OperatorConfig { token: Some("bundled".into()), allow: Vec::new(), public: Default::default() };
+        args.resolve(Path::new("no/such/file"), Some(bundle)).unwrap()
+    }
+
+    #[test]
+    fn a_child_process_gets_only_the_flags_that_the_user_has_passed() {
+        assert_eq!(access(AccessArgs::default()).variables().count(), 0);
+        let own =
+            access(AccessArgs { token: Some("\u{feff}own\r".into()), token_over_http: true, ..Default::default() });
+        assert_eq!(own.authorization(), Some("Bearer own"));
+        assert_eq!(Vec::from_iter(own.variables()), [("BAZAAR_TOKEN", "own"), ("BAZAAR_TOKEN_OVER_HTTP", "true")]);
+    }
+
+    #[test]
+    fn only_the_users_own_token_may_go_to_this_machine_without_tls() {
+        for (token, expected) in [(None, [true, false, false]), (Some("own".into()), [true, true, false])] {
+            let access = access(AccessArgs { token, ..Default::default() });
+            let urls = ["https://10.0.0.1:1", "http://127.0.0.1:1", "http://10.0.0.1:1"];
+            assert_eq!(urls.map(|url| access.must_protect_token(url).is_ok()), expected);
+        }
+    }
+}

@@ -84,4 +84,19 @@ mod tests {
         let failure = Failure::Untrusted(rustls::InvalidMessage::InvalidContentType.into());
         assert_eq!(sentence("https://h:1", &failure), "https://h:1 does not use TLS; use http://h:1");
     }
+
+    #[test]
+    fn a_rejection_names_the_command_or_flag_that_helps() {
+        for (kind, step) in [
+            (ErrorKind::StockNotFound, hint::quoted("stocks")),
+            (ErrorKind::OrderNotFound, hint::quoted("orders")),
+            (ErrorKind::BasketNotFound, hint::quoted("basket holds")),
+            (ErrorKind::StockClosed, hint::quoted("stocks open")),
+            (ErrorKind::NoSpace, hint::quoted("status")),
+            (ErrorKind::AccountRequired, "use --account".into()),
+            (ErrorKind::Forbidden, "check --token and --certificate".into()),
+        ] {
+            assert!(shown(ApiError::new(kind, "no")).ends_with(&step), "{kind:?}");
+        }
+    }
 }

@@ -178,3 +178,14 @@ pub fn explained(frontend: &Frontend, failure: &(impl Clone + Into<Failure>)) ->
     let failure = failure.clone().into();
     CliError::caused_by(&failure, sentence(frontend.url(), &failure)).into()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_url_argument_must_be_http_or_https() {
+        let urls = ["http://h:1", "https://h:1", "ftp://h:1", "h:1"];
+        assert_eq!(urls.map(|url| parse_url(url).is_ok()), [true, true, false, false]);
+    }
+}

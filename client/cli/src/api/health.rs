@@ -181,4 +181,19 @@ mod tests {
         let response = settled(|| std::future::ready(Err::<(), _>(responses.borrow_mut().pop().unwrap()))).await;
         assert_eq!(response, Err(Failure::Refused(String::new())));
     }
+
+    #[test]
+    fn a_reason_says_once_that_access_was_denied() {
+        let api = |kind| Failure::Api(ApiError::new(kind, "no"));
+        for (failure, mentions) in [
+            (Failure::Untrusted(rustls::Error::AlertReceived(rustls::AlertDescription::CertificateRequired)), 1),
+            (Failure::Untrusted(rustls::CertificateError::UnknownIssuer.into()), 1),
+            (Failure::Foreign { status: 403, text: "no".into() }, 1),
+            (api(ErrorKind::Forbidden), 1),
+            (api(ErrorKind::NoLeader), 0),
+            (Failure::Timeout, 0),
+        ] {
+            assert_eq!(reason(&failure).matches("not permitted").count(), mentions, "{failure:?}");
+        }
+    }
 }

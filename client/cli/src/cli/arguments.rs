@@ -216,4 +216,16 @@ mod tests {
             assert_eq!(parse(line).unwrap().get_one("output"), Some(&crate::output::terminal::Format::Json), "{line}");
         }
     }
+
+    #[test]
+    fn the_help_names_only_irregular_variables_and_never_shows_a_value() {
+        let tree = super::with_global_help_once(crate::cli::tree());
+        assert!(tree.get_arguments().all(clap::Arg::is_hide_env_values_set));
+        let order = tree.find_subcommand("order").unwrap();
+        assert!(order.get_positionals().all(|arg| arg.get_env().is_none()));
+        let help = |line: &str| tree.clone().try_get_matches_from(line.split(' ')).unwrap_err().to_string();
+        assert!(help("bazaar order --help").contains("BAZAAR_KEY"));
+        let top = help("bazaar --help");
+        assert!(!top.contains("[env:") && top.contains("\n\nTrading:\n  stocks  "), "{top}");
+    }
 }

@@ -169,6 +169,14 @@ mod tests {
         assert_eq!(code(api_failure(ErrorKind::OutcomeUnknown)), Exit::Unknown);
         assert_eq!(code(api_failure(ErrorKind::InsufficientQuantity)), Exit::Refused);
         assert_eq!(code(api_failure(ErrorKind::Internal)), Exit::Failed);
+        assert_eq!(code(api_failure(ErrorKind::WrongCluster)), Exit::Refused);
+        assert_eq!(code(api_failure(ErrorKind::NotLeader)), Exit::Unavailable);
+        assert_eq!(
+            code(Failure::Untrusted(rustls::Error::AlertReceived(rustls::AlertDescription::UnknownCA))),
+            Exit::Refused
+        );
+        let of_proxy = [501, 502, 504, 505].map(|status| code(Failure::Foreign { status, text: String::new() }));
+        assert_eq!(of_proxy, [Exit::Failed, Exit::Unavailable, Exit::Unavailable, Exit::Failed]);
     }
 
     #[test]

@@ -207,5 +207,7 @@ mod tests {
     fn the_quotes_around_a_command_differ_from_those_in_it() {
         let command = with_flags("stocks remove 'a b'");
         assert_eq!(command.quoted(), format!("\"{command}\""));
+        let plain = with_flags("status");
+        assert!(PROGRAM.contains('\'') || plain.quoted() == format!("'{plain}'"));
     }
 }

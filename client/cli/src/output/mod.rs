@@ -176,12 +176,19 @@ pub fn write_file(directory: &Path, name: &str, bytes: impl AsRef<[u8]>) -> Resu
 
 #[cfg(test)]
 mod tests {
-    use super::wrapped;
+    use super::*;
 
     #[test]
     fn text_is_wrapped_between_words() {
         assert_eq!(wrapped("one two three", 7), "one two\nthree");
         assert_eq!(wrapped("one two three", 6), "one\ntwo\nthree");
         assert_eq!(wrapped("unbreakable a b", 3), "unbreakable\na b");
+        assert_eq!(wrapped("use --token-over-http", 12), "use\n--token-over-http");
+    }
+
+    #[test]
+    fn a_good_verdict_is_green_and_a_bad_one_red() {
+        assert_eq!(verdict_cell("a", true), Cell::new("a").fg(Color::Green));
+        assert_eq!(verdict_cell("a", false), Cell::new("a").fg(Color::Red));
     }
 }

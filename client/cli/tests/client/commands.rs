@@ -184,7 +184,9 @@ async fn trade_query_order_status_and_log_show_the_data() {
         let err = text(&output.stderr);
         assert!(output.status.success() && out.contains(expected), "'{expected}' is missing: {out}{err}");
     };
-    assert_shows(&bazaar(&fake, &["lookup", "BoarCo"]).await, "997");
+    let lookups = bazaar(&fake, &["lookup", "BoarCo", "-n", "2"]).await;
+    assert_shows(&lookups, "997");
+    assert_shows(&lookups, "2 of 2 responses came from the cache");
     assert_shows(&bazaar(&fake, &["order", "1"]).await, "BoarCo");
     assert_shows(&bazaar(&fake, &["status", "--config", &config]).await, "Healthy: ");
     assert_shows(&bazaar(&fake, &["log", "--config", &config]).await, "buy 3 BoarCo");

@@ -1,6 +1,10 @@
 //! Runs the CLI against a fake server.
 
+mod baskets;
+mod canned;
 mod commands;
+mod counts;
+mod cursors;
 mod exits;
 mod experiments;
 mod fake;
@@ -10,6 +14,8 @@ mod lists;
 mod local_cluster;
 mod operations;
 mod pages;
+mod replicas;
+mod selection;
 mod stocks;
 mod streams;
 mod support;

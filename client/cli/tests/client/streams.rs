@@ -212,3 +212,18 @@ async fn a_workload_names_its_undecided_keys_when_it_gives_up_or_is_forced_to_ex
     let stderr = text(&running.interrupt().await.stderr);
     assert!(stderr.contains(&fake.state().keys[3]), "{stderr}");
 }
+
+#[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
+async fn under_nohup_a_waiting_trade_still_ignores_a_hangup() {
+    let fake = Fake::start().await;
+    fake.state().is_silent = true;
+    let mut nohup = tokio::process::Command::new("nohup");
+    nohup.args([env!("CARGO_BIN_EXE_bazaar"), "buy", "BoarCo", "1", "--url", &fake.url()]);
+    let child =
+        nohup.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true).spawn().unwrap();
+    until(|| !fake.state().keys.is_empty()).await;
+    let status = std::fs::read_to_string(format!("/proc/{}/status", child.id().unwrap())).unwrap();
+    let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:")).unwrap();
+    assert_eq!(u64::from_str_radix(ignored.trim(), 16).unwrap() & 1, 1, "{status}");
+}

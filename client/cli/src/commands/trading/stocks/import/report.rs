@@ -100,3 +100,25 @@ impl Report for ImportReport {
 pub(super) fn named(stocks: &[StockName]) -> String {
     format!("{} ({})", counted(stocks.len() as u64, "stock"), abridged(stocks.iter(), NAMES_SHOWN_MAX, ", "))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_what_exceeds_the_limit_is_counted_instead_of_explained() {
+        for more in [0, 1] {
+            let mut report = ImportReport::default();
+            for number in 0..EXPLAINED_MAX + more {
+                let (name, price) = (format!("S{number}").parse().unwrap(), Cents::new(1).unwrap());
+                report.other_prices.push(OtherPrice { name, price, price_in_file: price });
+                report.rejected.insert(name, "no".into());
+            }
+            let text = report.to_text(false);
+            assert_eq!(
+                (text.lines().count(), text.matches("and 1 more").count()),
+                (2 * (EXPLAINED_MAX + more), 2 * more)
+            );
+        }
+    }
+}
