@@ -254,4 +254,21 @@ mod tests {
         let error = Bazaar::builder([""; 0]).build_with(Arc::new(|_, _| unreachable!())).unwrap_err();
         assert!(error.to_string().contains("no frontend URL"), "{error}");
     }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn only_https_needs_the_cas_of_the_system() {
+        const NOWHERE: &str = "/no/such/ca";
+        if std::env::var("SSL_CERT_FILE").is_ok_and(|file| file == NOWHERE) {
+            Bazaar::new("http://localhost:1").unwrap();
+            let error = Bazaar::builder(["http://localhost:1", "https://localhost:1"]).build().unwrap_err();
+            assert!(error.to_string().starts_with("cannot load the system's CAs"), "{error}");
+            return;
+        }
+        // The variables would affect other tests, so this one runs again in a process of its own.
+        let mut again = std::process::Command::new(std::env::current_exe().unwrap());
+        again.arg("only_https_needs_the_cas").env("SSL_CERT_FILE", NOWHERE).env("SSL_CERT_DIR", NOWHERE);
+        let output = again.output().unwrap();
+        assert!(String::from_utf8_lossy(&output.stdout).contains("ok. 1 passed"), "{output:?}");
+    }
 }

@@ -117,7 +117,9 @@ fn client_of(frontends: &[&Frontend]) -> Bazaar {
 
 #[tokio::test]
 async fn a_ready_frontend_is_preferred_to_one_that_only_responds_and_that_to_a_broken_one() {
-    for (best, other) in [(ok(), error(ErrorKind::NoQuorum)), (error(ErrorKind::NoQuorum), response(502, "", ""))] {
+    for (best, other) in
+        [(ok(), error(ErrorKind::NoQuorum)), (error(ErrorKind::NoQuorum), response(502, "", "Bad Gateway"))]
+    {
         for place in 0..3 {
             let best = Frontend::start([best.clone()]).await;
             let other = Frontend::start([other.clone(), other.clone()]).await;

@@ -210,7 +210,10 @@ mod tests {
         assert_eq!(access(AccessArgs::default()).variables().count(), 0);
         let own =
             access(AccessArgs { token: Some("\u{feff}own\r".into()), token_over_http: true, ..Default::default() });
-        assert_eq!(own.authorization(), Some("Bearer own"));
+        let request = own.caller().get("http://127.0.0.1:1").build().unwrap();
+        assert!(
+            request.headers()["authorization"] == "Bearer own" && request.headers()["authorization"].is_sensitive()
+        );
         assert_eq!(Vec::from_iter(own.variables()), [("BAZAAR_TOKEN", "own"), ("BAZAAR_TOKEN_OVER_HTTP", "true")]);
     }
 

@@ -1,4 +1,4 @@
-//! A server that gives prepared responses and records its requests, for tests of what exactly a command sends and prints.
+//! A server that gives prepared responses and records its requests, to test exactly what a command sends and prints.
 
 use std::{
     collections::{HashMap, VecDeque},

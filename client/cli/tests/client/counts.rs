@@ -52,7 +52,10 @@ async fn a_change_sends_its_values_and_says_what_it_did() {
     for (line, body, printed) in [
         (
             "add lamp --price 2.5 --quantity 3 --max-quantity 9 --max-per-account 2 --sellers owners",
-            json!({"action": "list", "price": 2.5, "quantity": 3, "max_quantity": 9, "max_per_account": 2, "sellers": "owners"}),
+            json!({
+                "action": "list", "price": 2.5, "quantity": 3, "max_quantity": 9, "max_per_account": 2,
+                "sellers": "owners",
+            }),
             "added lamp: 3 at 2.50",
         ),
         ("close lamp --reference r", json!({"action": "set", "open": false, "reference": "r"}), "closed lamp"),
@@ -118,30 +121,31 @@ async fn an_import_sends_only_the_values_that_differ_and_closes_a_new_stock_firs
     let file = "name,price,quantity,max_quantity,sellers,max_per_account,is_open\n\
         same,1,10,50,anyone,2,true\nrules,2.5,,20,owners,3,false\nheld,,5,,,,\nnew,1.5,4,,,,false\n\
         gone,1,,,,,\nempty,1.5,0,,,,\nback,1.5,7,,,,\n";
-    let report = |add, update, shortfall| {
+    let report = |add, update, short, units| {
         format!(
             "held: on_hand 10 -> 5\n\
              rules: price 1.00 -> 2.50, max_quantity none -> 20, sellers anyone -> owners, max_per_account none -> 3, \
              is_open true -> false\n\
              {add} 3 stocks (back, empty, new)\n{update} 2 stocks (held, rules)\n\
              already listed and not changed: 1 stock (same)\nremoved, and not added again: 1 stock (gone)\n\
-             held has a shortfall of {shortfall}: more is held than exists, and the first to confirm get the units\n"
+             {short} has a shortfall of {units}: more is held than exists, and the first to confirm get the units\n"
         )
     };
     has_stocks(&server, &listed, &removed);
     let output = server.run_with(&format!("{IMPORT} --update --dry-run"), file).await;
-    assert_eq!(text(&output.stdout), report("would add", "would update", 3), "{output:?}");
+    assert_eq!(text(&output.stdout), report("would add", "would update", "held", 3), "{output:?}");
 
     has_stocks(&server, &listed, &removed);
-    let receipts = ["new", "new", "back", "empty", "held", "rules"].map(|it| receipt(it, 2 * u64::from(it == "held")));
+    let receipts = ["new", "new", "back", "empty", "held", "rules"].map(|it| receipt(it, 2 * u64::from(it == "rules")));
     server.data("POST /admin/stocks/batch", json!(receipts));
     let output = server.run_with(&format!("{IMPORT} --update --reference r"), file).await;
-    assert_eq!(text(&output.stdout), report("added", "updated", 2), "{output:?}");
+    assert_eq!(text(&output.stdout), report("added", "updated", "rules", 2), "{output:?}");
     let mut batch = server.change();
     for change in batch.body["changes"].as_array_mut().unwrap().iter_mut().flat_map(Value::as_object_mut) {
         assert!(change.remove("key").is_some() && change.remove("reference") == Some("r".into()));
     }
-    let list = |name, quantity| json!({"name": name, "action": "list", "price": 1.5, "quantity": quantity, "sellers": "nobody"});
+    let listed = json!({"action": "list", "price": 1.5, "sellers": "nobody"});
+    let list = |name, quantity| with(listed.clone(), json!({"name": name, "quantity": quantity}));
     let set = |name, values| with(json!({"name": name, "action": "set"}), values);
     let rules = json!({"price": 2.5, "max_quantity": 20, "sellers": "owners", "max_per_account": 3, "open": false});
     let expected = [
@@ -199,7 +203,8 @@ async fn an_undated_quantity_of_a_traded_stock_is_never_imported() {
     let file = "name,price,quantity,max_quantity\nlamp,1,13,20\n";
     has_stocks(&server, &[], &[traded("lamp")]);
     ended(&server.run_with(IMPORT, file).await, 2, "1 stock (lamp) on sale again after their removal");
-    assert!(server.requests("POST").is_empty());
+    let last = server.requests("").pop().unwrap().line;
+    assert!(last.starts_with("GET /stocks?") && last.contains("removed=true"), "{last}");
 
     server.data("GET /stocks", json!([traded("mug"), traded("pot"), traded("lamp")]));
     let output = server.run_with(&format!("{IMPORT} --update --reference r --dry-run"), file).await;
@@ -214,11 +219,15 @@ async fn an_undated_quantity_of_a_traded_stock_is_never_imported() {
 }
 
 #[tokio::test]
-async fn an_update_fails_for_a_stock_that_somebody_else_has_added_meanwhile() {
+async fn a_stock_that_somebody_else_has_added_meanwhile_fails_only_an_update() {
     let server = Canned::start().await;
     has_stocks(&server, &[], &[]);
     server.data("POST /admin/stocks/batch", json!([refusal(ErrorKind::AlreadyListed), receipt("mug", 0)]));
     let output = server.run_with(&format!("{IMPORT} --update"), "name,price,quantity\nlamp,1,1\nmug,1,1\n").await;
     ended(&output, 5, "1 stock changed concurrently");
     assert_eq!(text(&output.stdout), "added 1 stock (mug)\ncannot import lamp: already_listed\n");
+
+    has_stocks(&server, &[stock("pot", json!({}))], &[]);
+    let output = server.run_with(IMPORT, "name,price,quantity\nlamp,1,1\nmug,1,1\npot,1,10\n").await;
+    assert_eq!(text(&output.stdout), "added 1 stock (mug)\nalready listed and not changed: 2 stocks (lamp, pot)\n");
 }

@@ -154,6 +154,7 @@ async fn errors_explain_invalid_arguments() {
     let config = cluster_of_one(&fake, directory.path()).await;
     ended(&bazaar(&fake, &["trade", "buy", "BoarCo", "-1"]).await, 2, "whole number from 1");
     ended(&bazaar(&fake, &["order", "abc"]).await, 2, "expected a whole number");
+    ended(&bazaar(&fake, &["basket", "show", "x"]).await, 2, "error: invalid value 'x' for '<ID>': expected a whole");
     ended(&bazaar(&fake, &["orders", "--after", "x"]).await, 2, "expected a whole number");
     ended(&bazaar(&fake, &["log", "--replica", "9", "--config", &config]).await, 2, "unknown replica 9");
     ended(&bazaar(&fake, &["backup", "b", "--replica", "9", "--config", &config]).await, 2, "unknown replica 9");

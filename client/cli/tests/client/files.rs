@@ -68,6 +68,7 @@ async fn an_import_adds_no_twin_but_stocks_add_does() {
     let file = "name,price,quantity\nCup,1,1\n17,2,3\n";
     let refused = shop.run_with("stocks import input --update", file).await;
     ended(&refused, 2, "17: line 3 looks like the existing stock 0017");
+    ended(&refused, 2, "if a name is right, create its stock with");
     assert_eq!((shop.stock("17"), shop.stock("Cup")), (None, None));
     ended(&shop.run("stocks add 17 --price 2 --quantity 3").await, 0, "");
     ended(&shop.run("stocks import input --update").await, 0, "");
@@ -76,6 +77,7 @@ async fn an_import_adds_no_twin_but_stocks_add_does() {
     let rounded: String = (0..100).map(|number| format!("4.{number:05}E+12,1,1\n")).collect();
     let output = shop.run_with("stocks import input --dry-run", format!("name,price,quantity\n{rounded}")).await;
     ended(&output, 2, "correct 100 stocks first");
+    assert!(!text(&output.stdout).contains("would add"), "{output:?}");
     assert!(text(&output.stdout).ends_with("\nand 90 more, which --output json lists\n"), "{output:?}");
 }
 

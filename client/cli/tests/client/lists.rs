@@ -59,7 +59,8 @@ async fn a_whole_list_has_one_header_or_is_one_document() {
     }
     let (table, _) = run(&fake, "orders --all").await;
     assert!(table.lines().next().unwrap().contains("ACCOUNT") && table.contains("latecomer"));
-    assert!(!run(&fake, "orders --after 0").await.0.contains("ACCOUNT"));
+    assert!(!run(&fake, "orders --after 0 --limit 1000").await.0.contains("ACCOUNT"));
+    assert!(run(&fake, "orders --after 0 --limit 1001").await.0.contains("ACCOUNT"));
 }
 
 #[tokio::test]
@@ -182,7 +183,9 @@ async fn csv_keeps_text_from_being_run_or_converted() {
 async fn a_command_without_a_list_refuses_csv_before_it_changes_anything() {
     let fake = Fake::start().await;
     fake.state().holds = [1].into();
-    for line in ["buy BoarCo 1", "stocks remove BoarCo", "basket holds --made-by till --cancel", "status"] {
+    for line in
+        ["buy BoarCo 1", "stocks remove BoarCo", "basket holds --made-by till --cancel", "status", "log --data none"]
+    {
         let output = bazaar(&fake, &line.split(' ').chain(["--output", "csv"]).collect::<Vec<_>>()).await;
         ended(&output, 2, "print CSV; use --output table or --output json");
     }
@@ -230,7 +233,8 @@ async fn follow_reads_a_long_backlog_in_pages_and_streams_the_rest() {
 
     // If a page fails, the stream takes over.
     fake.state().lists_fail_after = Some(PAGE_ORDERS_MAX as u64);
-    let (csv, _) = run(&fake, &format!("orders --follow --after 0 --limit {MANY} --output csv")).await;
+    let (csv, notes) = run(&fake, &format!("orders --follow --after 0 --limit {MANY} --output csv")).await;
+    assert!(notes.starts_with(&format!("disconnected after order {PAGE_ORDERS_MAX} (status 502")), "{notes}");
     assert_eq!(numbers(&csv), Vec::from_iter(1..=MANY));
 }
 
@@ -255,13 +259,19 @@ async fn an_export_and_a_check_show_their_progress_only_on_a_terminal() {
 
 #[tokio::test]
 #[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "needs the script command of util-linux")]
-async fn no_progress_is_mixed_into_the_rows_that_head_prints() {
+async fn a_terminal_gets_hints_but_no_progress_among_the_rows() {
     let fake = Fake::start().await;
     fake.make_orders(MANY);
-    let inner = format!("'{}' orders --all --url {} | head -n 3", env!("CARGO_BIN_EXE_bazaar"), fake.url());
-    let mut script = tokio::process::Command::new("script");
-    script.args(["-qec", &format!("stty cols 80 rows 24; {inner}"), "/dev/null"]).env("TERM", "xterm");
-    let output = in_time(script.env_remove("NO_COLOR").stdin(Stdio::null()).output()).await.unwrap();
-    let screen = text(&output.stdout);
-    assert!(screen.contains("ORDER") && !screen.contains("written"), "{output:?}");
+    for (flags, shown) in [
+        ("--all | head -n 3", "ORDER"),
+        ("--after 0 --limit 1001 --output csv", "number,time"),
+        ("--follow --after 2000 --limit 1", "waiting for orders after 2000; press Ctrl-C to stop"),
+    ] {
+        let inner = format!("'{}' orders --url {} {flags}", env!("CARGO_BIN_EXE_bazaar"), fake.url());
+        let mut script = tokio::process::Command::new("script");
+        script.args(["-qec", &format!("stty cols 80 rows 24; {inner}"), "/dev/null"]).env("TERM", "xterm");
+        let output = in_time(script.env_remove("NO_COLOR").stdin(Stdio::null()).output()).await.unwrap();
+        let screen = text(&output.stdout);
+        assert!(screen.contains(shown) && !screen.contains("written"), "{output:?}");
+    }
 }

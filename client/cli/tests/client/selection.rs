@@ -66,7 +66,8 @@ async fn only_a_read_may_guess_its_cluster() {
     server.data("GET /stocks/lamp", stock("lamp", json!({})));
     assert_eq!(
         text(&run("query lamp").await.stdout),
-        " NAME  PRICE  QUANTITY  VOLUME  VERSION  HELD  ON HAND  RULES\n lamp  1.00   10        0       5        0     10\n"
+        " NAME  PRICE  QUANTITY  VOLUME  VERSION  HELD  ON HAND  RULES\n \
+         lamp  1.00   10        0       5        0     10\n"
     );
 }
 
@@ -116,7 +117,7 @@ async fn the_token_of_a_bundle_needs_tls_even_on_this_machine() {
     ended(&frontend.run("query lamp").await, 2, "the token in operator.toml has the invalid character");
     // A command that only works on files does not read it.
     write(frontend, "config/operator.toml", "not TOML");
-    frontend.printed("tokens new till --scope read").await;
+    frontend.printed("tokens new till --scope read --ca none.pem").await;
 }
 
 #[tokio::test]
@@ -131,6 +132,7 @@ async fn an_outage_is_explained_for_the_cluster_that_the_user_means() {
         ("query lamp".into(), start, true, true),
         (format!("query lamp --url http://{other}"), start, false, false),
         (format!("query lamp --url http://{other} --config config/cluster.toml"), "/config/cluster.toml", true, false),
+        ("ready".into(), "", true, true),
         (format!("ready http://{other}"), "", false, true),
     ] {
         let output = run_without_url(&server, &line).await;

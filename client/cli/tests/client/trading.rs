@@ -128,6 +128,7 @@ async fn the_command_that_an_import_suggests_keeps_the_columns() {
     ended(&output, 2, "could put sold units");
     let stderr = text(&output.stderr);
     assert!(stderr.contains("quantity= --column 'name=SKU'") && !stderr.contains("quantity=Left"), "{stderr}");
+    assert!(!stderr.contains("--dry-run"), "{stderr}");
 }
 
 #[tokio::test]
