@@ -211,4 +211,24 @@ mod tests {
             assert_eq!(names.find("peer", failed).await.unwrap(), addresses(2));
         }
     }
+
+    #[tokio::test]
+    async fn a_name_is_known_after_a_successful_lookup_until_the_cache_overflows() {
+        let names = Names { entries: Mutex::default(), fresh_for: Duration::MAX };
+        names.find("vanished", async |_| Err(io::Error::other("no such name"))).await.unwrap_err();
+        for number in 0..=NAMES_MAX {
+            assert_eq!([names.is_known("vanished"), names.is_known("0")], [false, number > 0], "{number}");
+            names.find(&number.to_string(), async |_| Ok(addresses(1))).await.unwrap();
+        }
+        assert_eq!(Vec::from_iter(names.entries.lock().keys().cloned()), [NAMES_MAX.to_string()]);
+    }
+
+    #[test]
+    fn the_first_lookup_of_a_name_precedes_its_request() {
+        crate::testing::alone(async || {
+            // The client rejects this scheme before it looks anything up.
+            assert!(send(crate::Caller::new().get("ftp://localhost")).await.unwrap_err().is_builder());
+            assert!(NAMES.is_known("localhost"));
+        });
+    }
 }

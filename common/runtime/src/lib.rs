@@ -53,6 +53,8 @@ pub mod process;
 pub mod security;
 pub mod storage;
 pub mod telemetry;
+#[cfg(test)]
+mod testing;
 pub mod text_file;
 
 pub use crate::{

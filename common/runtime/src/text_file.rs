@@ -68,3 +68,14 @@ fn decode(source: impl Read, limit: Limit) -> Result<String> {
     limit.check(limit.bytes() + 1 - source.limit())?;
     Ok(String::from_utf8(text)?)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_endless_pipe_is_refused_and_not_cut_off() {
+        let error = decode(io::repeat(b'a'), BASKET).map(drop).unwrap_err();
+        assert_eq!(error.to_string(), "it is larger than 1 MiB, the limit for a basket file");
+    }
+}

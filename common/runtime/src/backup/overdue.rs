@@ -61,4 +61,16 @@ mod tests {
         assert!(add("b.backup.partial", 1).is_some());
         assert_eq!(add("b.backup", 25), None);
     }
+
+    #[test]
+    fn a_replica_warns_of_old_backups_beside_its_data_directory() {
+        crate::testing::alone(async || {
+            fs::create_dir("backups").unwrap();
+            let file = fs::File::create("backups/a.backup").unwrap();
+            file.set_modified(SystemTime::now() - Duration::from_mins(30 * 60 + 1)).unwrap();
+            tokio::spawn(watch(Path::new("replica-1")));
+            crate::testing::wait_until("there is a warning", || !warnings::of(Topic::Backup).is_empty()).await;
+            assert!(warnings::all()[0].starts_with("no backup for 30 hours"), "{:?}", warnings::all());
+        });
+    }
 }

@@ -114,6 +114,51 @@ fn a_backup_is_an_ordinary_tar_archive_with_the_manifest_first() {
     let paths: Vec<_> = archive.entries().unwrap().map(|entry| entry.unwrap().path().unwrap().into_owned()).collect();
     let expected = ["manifest.json", "manifest.b3", "state/000012.sst", "state/CURRENT", "state/empty", "archive.b3"];
     assert_eq!(paths, expected.map(Path::new));
+    for entry in tar::Archive::new(&bytes[..]).entries().unwrap() {
+        let header = entry.unwrap().header().clone();
+        let found = [header.mode().unwrap().into(), header.uid().unwrap(), header.gid().unwrap()];
+        assert_eq!((header.as_old().linkflag, found), (*b"0", [0o600, 0, 0]), "a regular file for its owner only");
+    }
+}
+
+#[test]
+fn a_header_with_another_name_size_or_checksum_is_rejected_before_its_file_is_created() {
+    let start = start_with(&manifest_of(&Contents::from([("a".to_owned(), b"1".to_vec())])));
+    let mut flipped = header("state/a", 1).unwrap();
+    flipped[BLOCK_BYTES - 1] ^= 1;
+    for wrong in [header("state/b", 1).unwrap(), header("state/a", 2).unwrap(), flipped] {
+        let error =
+            read_archive::<io::Sink>(start.as_slice().chain(&wrong[..]), |_| panic!("a file is created")).unwrap_err();
+        assert_eq!(error.to_string(), "corrupt: invalid tar header for 'state/a'");
+    }
+}
+
+#[test]
+fn an_interrupted_read_is_repeated() {
+    struct InterruptedOnce(bool);
+    impl Read for InterruptedOnce {
+        fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {
+            if std::mem::replace(&mut self.0, true) { Ok(0) } else { Err(io::ErrorKind::Interrupted.into()) }
+        }
+    }
+    let archive = small();
+    let verified = read_archive(InterruptedOnce(false).chain(&archive[..]), |_| Ok(io::sink())).unwrap();
+    assert_eq!(verified.bytes, archive.len() as u64);
+}
+
+#[test]
+fn a_write_that_fails_only_when_it_is_flushed_is_an_error() {
+    let full_disk = |_: &SnapshotFile| Ok(io::BufWriter::new(Cursor::new([0; 0])));
+    let error = read_archive(&small()[..], full_disk).unwrap_err();
+    assert!(matches!(error, ArchiveError::Unwritable(_)), "{error}");
+}
+
+#[test]
+fn a_manifest_that_no_reader_would_accept_is_not_written() {
+    let contents = Contents::new();
+    let mut manifest = manifest_of(&contents);
+    manifest.digest = "a".repeat(MANIFEST_BYTES_MAX as usize);
+    assert_eq!(Archive::new(&manifest, &contents).err().unwrap().to_string(), "the backup manifest is too large");
 }
 
 #[test]

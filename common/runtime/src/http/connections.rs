@@ -107,3 +107,39 @@ impl Drop for Slot {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use futures::poll;
+
+    use super::*;
+
+    fn client(number: u8) -> Client {
+        Client::Address([10, 0, 0, number].into())
+    }
+
+    #[test]
+    fn a_closed_connection_is_forgotten_and_the_last_one_takes_its_client_along() {
+        let slots = Slots::new(8, CancellationToken::new());
+        let listed = || slots.open.lock().by_client.get(&client(1)).map(BTreeMap::len);
+        let [first, second] = [(); 2].map(|()| slots.try_take(&client(1)).unwrap());
+        drop(first);
+        assert_eq!(listed(), Some(1));
+        drop(second);
+        assert_eq!(listed(), None);
+    }
+
+    #[tokio::test]
+    async fn all_connections_above_a_shrunken_share_are_asked_to_close_at_once_oldest_first() {
+        let slots = Slots::new(1_000, CancellationToken::new());
+        let [mut own, others] =
+            [1, 2].map(|number| Vec::from_iter(std::iter::from_fn(|| slots.try_take(&client(number)))));
+        let excess = slots.pool.excess(&client(1));
+        let mut replacing = Box::pin(client(1).scope(slots.replace_oldest()));
+        assert!(excess > 1 && poll!(&mut replacing).is_pending());
+        let is_closing = |slot: &Slot| slot.closing.is_cancelled();
+        assert!(own[..excess].iter().all(is_closing) && !own[excess..].iter().chain(&others).any(is_closing));
+        own.drain(..excess);
+        assert!(replacing.await.is_some());
+    }
+}

@@ -137,7 +137,72 @@ impl Drop for ReclaimableBody {
 
 #[cfg(test)]
 mod tests {
+    use std::{
+        convert::Infallible,
+        sync::atomic::{AtomicU32, Ordering},
+    };
+
+    use futures::stream;
+
     use super::*;
+    use crate::testing::alone;
+
+    /// A body that never arrives, with this declared length.
+    struct Announced(Option<u64>);
+
+    impl HttpBody for Announced {
+        type Data = Bytes;
+        type Error = Infallible;
+
+        fn poll_frame(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+            Poll::Pending
+        }
+
+        fn size_hint(&self) -> SizeHint {
+            self.0.map(SizeHint::with_exact).unwrap_or_default()
+        }
+    }
+
+    #[test]
+    fn a_connection_stays_open_only_if_the_rest_of_its_body_will_be_read() {
+        alone(async || {
+            let largest = u64::from(DISCARDED_BYTES_MAX);
+            for (length, awaits_continue, is_begun, status, stays_open) in [
+                (Some(largest), false, false, 413, true),
+                (Some(largest + 1), false, false, 413, false),
+                (None, false, false, 413, true),
+                (Some(1), true, false, 413, false),
+                (Some(1), true, true, 413, true),
+                (Some(1), false, true, 408, false),
+            ] {
+                let mut request = Request::new(Announced(length));
+                request
+                    .headers_mut()
+                    .extend(awaits_continue.then(|| (header::EXPECT, "100-continue".parse().unwrap())));
+                let (mut request, body) = watch(request);
+                if is_begun {
+                    assert!(futures::poll!(request.body_mut().frame()).is_pending());
+                }
+                drop(request);
+                let mut response = Response::builder().status(status).body(Body::empty()).unwrap();
+                body.unwrap().discard(&mut response);
+                let case = (length, awaits_continue, is_begun, status);
+                assert_eq!(!response.headers().contains_key(header::CONNECTION), stays_open, "{case:?}");
+            }
+        });
+    }
+
+    #[tokio::test]
+    async fn a_body_is_discarded_only_up_to_the_limit() {
+        static PIECE: [u8; 1_024] = [0; _];
+        static READ: AtomicU32 = AtomicU32::new(0);
+        let pieces = (0..2 * DISCARDED_BYTES_MAX / 1_024).map(|_| {
+            READ.fetch_add(1_024, Ordering::Relaxed);
+            Ok::<_, Infallible>(&PIECE[..])
+        });
+        drain(Body::from_stream(stream::iter(pieces))).await;
+        assert_eq!(READ.load(Ordering::Relaxed), DISCARDED_BYTES_MAX + 1_024);
+    }
 
     #[tokio::test]
     async fn a_connection_is_closed_while_others_discard_too_much() {

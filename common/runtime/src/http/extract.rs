@@ -253,3 +253,60 @@ impl<S: Sync, T: DeserializeOwned> FromRequestParts<S> for Query<T> {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn headers(pairs: &[(&'static str, &'static str)]) -> HeaderMap {
+        pairs.iter().map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value))).collect()
+    }
+
+    #[test]
+    fn a_key_is_taken_from_either_header_and_never_guessed() {
+        let [usual, other] = ["idempotency-key", "x-idempotency-key"];
+        let twice = Err("the request has more than one Idempotency-Key header");
+        for (pairs, expected) in [
+            (&[][..], Ok(None)),
+            (&[(other, "a")], Ok(Some("a"))),
+            (&[(usual, "a"), (other, "a")], Ok(Some("a"))),
+            (&[(usual, "a"), (other, "b")], twice),
+            (&[(usual, "a"), (usual, "a")], twice),
+            (&[("idempotence-key", "a")], Err("unknown header idempotence-key; send the key as Idempotency-Key")),
+        ] {
+            let found = idempotency_key(&headers(pairs));
+            let found = found.as_ref().map(|key| key.as_ref().map(|key| key.as_str()));
+            assert_eq!(found.map_err(|failure| failure.0.message.as_str()), expected, "{pairs:?}");
+            assert_eq!(has_key_header(&headers(pairs)), !pairs.is_empty());
+        }
+    }
+
+    #[tokio::test]
+    async fn a_json_body_must_be_declared_as_nothing_else_and_be_uncompressed() {
+        for (header, is_accepted) in [
+            (("content-type", "Application/JSON; charset=utf-8"), true),
+            (("content-encoding", "identity"), true),
+            (("content-type", "text/plain"), false),
+            (("content-encoding", "gzip"), false),
+        ] {
+            let request = Request::post("/").header(header.0, header.1).body("{}".into()).unwrap();
+            let failure = Json::<serde_json::Value, 2>::from_request(request, &()).await.err();
+            let expected = (!is_accepted).then_some(ErrorKind::UnsupportedMediaType);
+            assert_eq!(failure.map(|failure| failure.0.kind), expected, "{header:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn the_limit_applies_to_the_sum_of_the_chunks() {
+        let chunks = || Body::from_stream(futures::stream::iter(["ab", "cd"].map(Ok::<_, std::io::Error>)));
+        assert_eq!(read_body(chunks(), 4).await.unwrap(), "abcd");
+        assert_eq!(read_body(chunks(), 3).await.unwrap_err().0.kind, ErrorKind::PayloadTooLarge);
+    }
+
+    #[test]
+    fn a_response_names_its_cluster_in_the_form_that_a_request_can_return() {
+        for cluster in [None, Some("a".parse().unwrap())] {
+            assert_eq!(named_cluster(add_cluster_header(Response::default(), cluster.as_ref()).headers()), Ok(cluster));
+        }
+    }
+}

@@ -365,4 +365,20 @@ mod tests {
         assert_ne!(at("2001:db8::1"), at("2001:db8:0:1::1"));
         assert_eq!(at("::ffff:10.0.0.1"), client(1));
     }
+
+    #[test]
+    fn a_lone_client_gets_half_for_large_requests_two_thirds_for_small_ones_and_seven_eighths_for_single_units() {
+        for (units, share) in [(129, SIZE / 2), (128, SIZE * 2 / 3), (1, SIZE / 8 * 7)] {
+            let pool = Pool::new(SIZE);
+            let _held = fill(&pool, &client(1), units);
+            assert_eq!(pool.used(), share / units * units, "{units}");
+        }
+    }
+
+    #[test]
+    fn a_first_request_may_take_everything_but_the_reserve() {
+        let unreserved = SIZE - SIZE / RESERVES_PER_POOL;
+        let is_taken = [unreserved - 1, unreserved].map(|units| Pool::new(SIZE).try_take(&client(1), units).is_some());
+        assert_eq!(is_taken, [true, false]);
+    }
 }

@@ -112,3 +112,54 @@ fn request_key(headers: &HeaderMap, in_body: Option<IdempotencyKey>) -> Result<I
         (None, None) => Ok(new_key()),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use bazaar_protocol::{ClusterId, CommitStatus, ErrorKind};
+    use bazaar_shop::order::Decision;
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    struct Unreached;
+
+    impl Leader for Unreached {
+        async fn cluster(&self) -> Result<ClusterId, ApiError> {
+            panic!("the change was accepted")
+        }
+
+        async fn submit(&self, _: &[Listing]) -> Result<Vec<Decision>, ApiError> {
+            panic!("the change was accepted")
+        }
+    }
+
+    fn removal() -> Value {
+        json!({"action": "remove", "name": "A"})
+    }
+
+    #[tokio::test]
+    async fn a_change_with_if_match_is_rejected_and_with_a_key_may_have_been_applied_before() {
+        for (key, outcome) in [(None, CommitStatus::NotApplied), (Some("a"), CommitStatus::Unknown)] {
+            let mut headers = HeaderMap::from_iter([(header::IF_MATCH, HeaderValue::from_static("\"1\""))]);
+            headers.extend(key.map(|key| (HeaderName::from_static(names::IDEMPOTENCY_KEY), key.parse().unwrap())));
+            let body = Ok(Json(serde_json::from_value(removal()).unwrap()));
+            let ApiFailure(error) = change(&Unreached, &Sender::Unrestricted, headers, body).await.unwrap_err();
+            assert_eq!((error.kind, error.outcome), (ErrorKind::InvalidRequest, Some(outcome)));
+            assert!(error.message.starts_with("a stock change cannot have If-Match"), "{error}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_batch_with_if_match_or_of_the_wrong_size_is_rejected() {
+        for (header, count, reason) in [
+            ("if-match", 1, "a stock change cannot have If-Match"),
+            ("x-other", 0, "changes: expected 1 to"),
+            ("x-other", BATCH_LISTINGS_MAX + 1, "changes: expected 1 to"),
+        ] {
+            let body = json!({"changes": vec![removal(); count]}).to_string();
+            let request = Request::post("/").header(header, "\"1\"").body(body.into()).unwrap();
+            let ApiFailure(error) = change_all(&Unreached, &Sender::Unrestricted, request).await.unwrap_err();
+            assert!(error.kind == ErrorKind::InvalidRequest && error.message.starts_with(reason), "{error}");
+        }
+    }
+}

@@ -306,3 +306,18 @@ fn finish_span(span: Span, response: &Response) {
         traces::fail(&span, kind);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_names_and_values_of_all_headers_count_against_the_limit() {
+        let service = HttpService::from(Router::new());
+        for (excess, expected) in [(0, None), (1, Some(ErrorKind::HeaderTooLarge))] {
+            let value = "x".repeat(HEADER_BYTES_MAX - 3 + excess);
+            let request = Request::get("/").header("a", "1").header("b", value).body(().into()).unwrap();
+            assert_eq!(service.check_head(&request, &AllowedHosts::Any).err().map(|error| error.kind), expected);
+        }
+    }
+}

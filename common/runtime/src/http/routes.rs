@@ -102,4 +102,14 @@ mod tests {
             assert!(!is_rejected("GET", not_found), "{not_found}");
         }
     }
+
+    #[test]
+    fn the_error_lists_the_parameters_that_the_route_accepts() {
+        for (names, accepted) in [(&["a", "b"][..], "a, b"), (&[], "no parameters")] {
+            let mut table = QueryParameters::default();
+            table.insert("/", "get", names.iter().copied());
+            let error = table.check(&Request::get("/?x").body("".into()).unwrap()).unwrap_err();
+            assert_eq!(error, ApiError::invalid(format!("unknown query parameter 'x'; this path accepts {accepted}")));
+        }
+    }
 }

@@ -393,9 +393,23 @@ async fn drain_and_close(stream: &mut (impl AsyncRead + AsyncWrite + Unpin)) {
 
 #[cfg(test)]
 mod tests {
+    use axum::{Router, routing::get};
     use bazaar_protocol::{ErrorKind, api::ErrorBody};
+    use futures::poll;
+    use tokio::{io::duplex, net::TcpListener};
 
-    use super::{OVERLOADED, TLS_REQUIRED};
+    use super::*;
+
+    fn server(routes: Router) -> Server {
+        Server {
+            service: routes.into(),
+            address: ([127, 0, 0, 1], 1).into(),
+            hosts: AllowedHosts::Any,
+            limits: HttpLimits::default(),
+            shutdown: CancellationToken::new(),
+            closing: CancellationToken::new(),
+        }
+    }
 
     #[test]
     fn constant_responses_have_the_right_content_length() {
@@ -407,5 +421,46 @@ mod tests {
             let error: ErrorBody = serde_json::from_str(body).unwrap();
             assert_eq!(error.error.kind, kind);
         }
+    }
+
+    #[tokio::test]
+    async fn an_accepted_connection_sends_without_delay_and_notices_a_dead_client() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let client = crate::connection::connect(&listener.local_addr().unwrap().to_string()).await.unwrap();
+        assert!(client.nodelay().unwrap());
+        let (stream, _) = listener.accept().await.unwrap();
+        let socket = socket2::SockRef::from(&stream).try_clone().unwrap();
+        drop(client);
+        serve_connection(stream, None, server(Router::new())).await;
+        assert!(socket.tcp_nodelay().unwrap());
+        #[cfg(target_os = "linux")]
+        assert_eq!(socket.tcp_user_timeout().unwrap(), Some(HttpLimits::default().write_stall_max));
+    }
+
+    #[tokio::test]
+    async fn a_request_is_served_at_once_but_a_pipeline_lets_other_connections_go_between() {
+        let (served, requests) = mpsc::unbounded_channel();
+        let routes = Router::new().route("/", get(move || async move { served.send(()).unwrap() }));
+        let (mut client, stream) = duplex(16_384);
+        let mut serving = Box::pin(server(routes).serve(stream, None));
+        for (sent, expected) in [(1, 1), (1, 2), (10, 3)] {
+            client.write_all("GET / HTTP/1.1\r\nhost: x\r\n\r\n".repeat(sent).as_bytes()).await.unwrap();
+            assert!(poll!(&mut serving).is_pending());
+            assert_eq!(requests.len(), expected);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_client_can_finish_sending_a_malformed_request_after_its_response_has_ended() {
+        let (mut client, stream) = duplex(4_096);
+        let mut serving = Box::pin(server(Router::new()).serve(stream, None));
+        client.write_all(b"not HTTP\r\n\r\n").await.unwrap();
+        assert!(poll!(&mut serving).is_pending());
+        let mut response = String::new();
+        assert!(poll!(Box::pin(client.read_to_string(&mut response))).is_ready());
+        assert!(response.starts_with("HTTP/1.1 400"), "{response}");
+        client.write_all(b"the rest").await.unwrap();
+        drop(client);
+        serving.await;
     }
 }

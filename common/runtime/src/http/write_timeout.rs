@@ -119,6 +119,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for StallLimited<S> {
 
 #[cfg(test)]
 mod tests {
+    use futures::{FutureExt, poll};
     use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
 
     use super::*;
@@ -156,5 +157,42 @@ mod tests {
         // With the original limit, the test would hang.
         let error = limited.write_all(&[0; 64]).await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
+    }
+
+    #[tokio::test]
+    async fn each_stall_gets_the_whole_limit_until_a_shutdown_shortens_the_running_one() {
+        let (near, mut far) = duplex(1);
+        let shutdown = CancellationToken::new();
+        let mut limited = StallLimited::new(near, LONG, shutdown.clone());
+        let deadline_of_stall = |limited: &mut StallLimited<_>| {
+            assert!(AsyncWriteExt::write_all(limited, &[0; 2]).now_or_never().is_none());
+            limited.stalled.as_ref().unwrap().deadline()
+        };
+        for _ in 0..2 {
+            let start = tokio::time::Instant::now();
+            assert!(deadline_of_stall(&mut limited) >= start + LONG);
+            far.read_u8().await.unwrap();
+        }
+        deadline_of_stall(&mut limited);
+        shutdown.cancel();
+        assert!(deadline_of_stall(&mut limited) <= tokio::time::Instant::now() + STALL_AT_SHUTDOWN_MAX);
+    }
+
+    #[tokio::test]
+    async fn a_connection_is_not_idle_while_it_writes() {
+        for is_vectored in [false, true] {
+            let mut limited = StallLimited::new(tokio::io::sink(), LONG, CancellationToken::new());
+            let mut idle = Box::pin(limited.idle_for(Duration::from_millis(CHECKS_PER_TIMEOUT.into())));
+            for _ in 0..2 * CHECKS_PER_TIMEOUT {
+                let written = if is_vectored {
+                    limited.write_vectored(&[io::IoSlice::new(b"x")]).await
+                } else {
+                    limited.write(b"x").await
+                };
+                assert!(written.unwrap() == 1 && poll!(&mut idle).is_pending());
+                sleep(Duration::from_millis(2)).await;
+            }
+            idle.await;
+        }
     }
 }

@@ -132,3 +132,81 @@ impl Dialer {
         Ok(Link::start(async { Some(stream) }, FRAME_BYTES_MAX, cluster, Some(connection.local_ip), cut))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use bazaar_protocol::internal::ClientHello;
+
+    use super::*;
+    use crate::{
+        link::tests::replica,
+        testing::{alone, logged},
+    };
+
+    fn dialer(address: &str) -> Dialer {
+        Dialer::new(Connector::default(), Identity::Frontend, Identity::Replica(1), address.into())
+    }
+
+    /// Whether an attempt as a member of `cluster` succeeds.
+    async fn dial(dialer: &mut Dialer, cluster: &str) -> bool {
+        dialer.dial(ClientHello { wants_status: true }, Some(&cluster.parse().unwrap())).await.is_ok()
+    }
+
+    #[test]
+    fn the_backoff_doubles_up_to_a_limit_that_is_higher_if_an_operator_must_act() {
+        for (error, expected_ms) in [
+            (CallError::Refused, [2, 4, 8, 16, 32, 64, 100, 100, 100, 100, 100]),
+            (CallError::Untrusted(rustls::Error::DecryptError), [2, 4, 8, 16, 32, 64, 128, 256, 512, 1_000, 1_000]),
+        ] {
+            let mut dialer = dialer("unused:1");
+            for pause in expected_ms.map(Duration::from_millis) {
+                let before = Instant::now();
+                dialer.back_off(Some(&error));
+                assert!((before..=Instant::now()).contains(&(dialer.next_attempt - pause)), "{error}: {pause:?}");
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn each_attempt_waits_for_the_backoff_and_only_a_link_that_has_lasted_resets_it() {
+        let (address, _links) = replica(1, "ours").await;
+        let mut dialer = dialer(&address);
+        let turn = Instant::now() + PAUSE_MAX / 4;
+        dialer.next_attempt = turn;
+        assert!(!dial(&mut dialer, "theirs").await);
+        assert!(Instant::now() >= turn && dialer.opened_at.is_none());
+        assert!(dial(&mut dialer, "ours").await && dialer.opened_at.is_some());
+        assert_eq!(dialer.pause, PAUSE_MIN * 4);
+
+        // A time in the future keeps the link new, however slow the machine is.
+        let now = Instant::now();
+        for (opened_at, pause) in [(now + Duration::from_hours(1), PAUSE_MIN * 4), (now - PAUSE_MAX, PAUSE_MIN)] {
+            dialer.opened_at = Some(opened_at);
+            dialer.wait_for_turn().await;
+            assert_eq!(dialer.pause, pause);
+        }
+    }
+
+    #[test]
+    fn a_persistent_failure_and_its_end_are_logged_once_for_all_dialers_of_an_address() {
+        alone(async || {
+            let (address, _links) = replica(1, "ours").await;
+            let mut dialers = [dialer(&address), dialer(&address)];
+            assert!(dial(&mut dialers[0], "ours").await && !dial(&mut dialers[0], "theirs").await);
+            assert_eq!(logged(), [""; 0]);
+            for dialer in &mut dialers {
+                dialer.failing_since = Some(Instant::now() - QUIET_FAILURES_MAX);
+                assert!(!dial(dialer, "theirs").await);
+            }
+            for dialer in &mut dialers {
+                assert!(dial(dialer, "ours").await);
+            }
+            // This begins a new run of failures.
+            assert!(!dial(&mut dialers[0], "theirs").await);
+            let [failure, end] = &logged()[..] else { panic!("expected two lines") };
+            assert!(failure.starts_with("WARN cannot connect to replica-1; retrying"), "{failure}");
+            assert!(failure.contains("belongs to cluster ours, not to theirs"), "{failure}");
+            assert_eq!(*end, format!("INFO connected to replica-1 address={address:?}"));
+        });
+    }
+}

@@ -287,10 +287,10 @@ fn leads(report: &StatusReport) -> bool {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
 
-    fn addresses(ids: &[ReplicaId]) -> Vec<ServiceAddress> {
+    pub(crate) fn addresses(ids: &[ReplicaId]) -> Vec<ServiceAddress> {
         ids.iter().map(|id| ServiceAddress { id: *id, service: format!("replica-{id}:1") }).collect()
     }
 
@@ -298,7 +298,7 @@ mod tests {
         Directory::new(addresses(&[1, 2, 3]), None)
     }
 
-    fn leading(id: ReplicaId, term: u64) -> StatusReport {
+    pub(crate) fn leading(id: ReplicaId, term: u64) -> StatusReport {
         StatusReport {
             role: Role::Leader,
             leader: Some(id),
@@ -312,7 +312,7 @@ mod tests {
         }
     }
 
-    fn following(leader: ReplicaId, term: u64) -> StatusReport {
+    pub(crate) fn following(leader: ReplicaId, term: u64) -> StatusReport {
         StatusReport { role: Role::Follower, ..leading(leader, term) }
     }
 
@@ -361,6 +361,8 @@ mod tests {
             directory.reported(new, &"a".parse().unwrap(), leading(new, 6));
             directory.reported(old, &"a".parse().unwrap(), leading(old, 5));
             assert_eq!(leader(&directory), Some(new));
+            directory.reported(old, &"a".parse().unwrap(), leading(old, 6));
+            assert_eq!(leader(&directory), Some(3), "in the same term, the highest id wins");
         }
     }
 
@@ -419,5 +421,117 @@ mod tests {
         directory.reported(2, &"a".parse().unwrap(), following(3, 5));
         assert_eq!(directory.unreachable_leader()[0], (2, 3));
         assert!(directory.why_no_leader().message.starts_with("replica 3 leads, but this process cannot reach it"));
+    }
+
+    type Health = Result<StatusReport, CallError>;
+
+    /// A directory of cluster `a` with these results for replicas 1, 2 and 3 on `host`.
+    fn with_health(host: &str, health: [Health; 3]) -> Directory {
+        let cluster: ClusterId = "a".parse().unwrap();
+        let configured = (1..=3).map(|id| ServiceAddress { id, service: format!("{host}:{id}") });
+        let mut directory = Directory::new(configured, Some(cluster.clone()));
+        for (id, health) in (1..).zip(health) {
+            match health {
+                Ok(report) => directory.reported(id, &cluster, report),
+                Err(error) => directory.failed(id, error),
+            }
+        }
+        directory
+    }
+
+    fn electing() -> Health {
+        Ok(StatusReport { role: Role::Candidate, leader: None, ready: false, ..leading(1, 6) })
+    }
+
+    fn rejecting(kind: ErrorKind) -> Health {
+        Err(CallError::Api(ApiError::new(kind, "no")))
+    }
+
+    const DOWN: Health = Err(CallError::Refused);
+    const SILENT: Health = Err(CallError::Timeout);
+
+    #[test]
+    fn a_leader_is_ruled_out_only_if_no_quorum_can_be_working_unseen() {
+        let empty = || rejecting(ErrorKind::MembershipConflict);
+        let forbidden = || rejecting(ErrorKind::Forbidden);
+        for (host, health, is_ruled_out) in [
+            ("far", [DOWN, DOWN, SILENT], true),
+            ("far", [electing(), electing(), SILENT], true),
+            ("far", [empty(), empty(), SILENT], true),
+            ("127.0.0.1", [SILENT, SILENT, SILENT], true),
+            ("far", [DOWN, SILENT, SILENT], false),
+            ("192.0.2.1", [DOWN, SILENT, SILENT], false),
+            ("127.0.0.1", [DOWN, forbidden(), forbidden()], false),
+            ("far", [DOWN, DOWN, Ok(leading(3, 5))], false),
+            ("far", [DOWN, Ok(following(3, 5)), SILENT], false),
+        ] {
+            let directory = with_health(host, health);
+            assert_eq!(directory.rules_out_a_leader(), is_ruled_out, "{directory:?}");
+        }
+    }
+
+    #[test]
+    fn a_leader_is_unreachable_only_by_the_word_of_a_ready_follower_and_while_no_other_leads() {
+        for (health, expected) in [
+            ([Ok(following(3, 5)), Ok(following(3, 5)), SILENT], vec![(2, 3), (1, 3)]),
+            ([Ok(StatusReport { ready: false, ..following(3, 5) }), DOWN, SILENT], vec![]),
+            ([Ok(StatusReport { role: Role::Learner, ..following(3, 5) }), DOWN, SILENT], vec![]),
+            ([Ok(following(3, 5)), Ok(leading(2, 6)), SILENT], vec![]),
+        ] {
+            let directory = with_health("far", health);
+            assert_eq!(directory.unreachable_leader(), expected, "{directory:?}");
+        }
+    }
+
+    #[test]
+    fn the_health_checks_tell_the_leader_from_a_stale_and_a_hung_one() {
+        use CheckResult::{Candidate, Down, Follower, Leader, Rejected, Silent, StaleLeader};
+        for (health, expected) in [
+            ([Ok(leading(1, 4)), Ok(leading(2, 5)), Ok(leading(3, 6))], [(Leader, 6), (Silent, 5), (StaleLeader, 4)]),
+            ([DOWN, SILENT, rejecting(ErrorKind::Forbidden)], [(Rejected, 0), (Silent, 0), (Down, 0)]),
+            ([DOWN, electing(), Ok(following(1, 5))], [(Follower, 5), (Candidate, 6), (Down, 0)]),
+        ] {
+            let checks = with_health("far", health).health_checks(|id| id > 1);
+            let expected =
+                (1..=3).rev().zip(expected).map(|(replica, (result, term))| HealthCheck { replica, result, term });
+            assert_eq!(checks, Vec::from_iter(expected));
+        }
+    }
+
+    #[test]
+    fn a_problem_is_persistent_only_if_most_replicas_share_it_and_nobody_leads() {
+        let empty = || rejecting(ErrorKind::MembershipConflict);
+        let forbidden = || rejecting(ErrorKind::Forbidden);
+        let of = |other: &str| {
+            Err(CallError::Api(wrong_cluster(Identity::Replica(1), &other.parse().unwrap(), &"a".parse().unwrap())))
+        };
+        for (health, expected) in [
+            ([empty(), empty(), empty()], "no replica has the data of cluster a;"),
+            ([of("b"), of("b"), DOWN], "the replicas belong to cluster b, not to a;"),
+            ([of("b"), of("c"), DOWN], "most replicas reject this process (replica 1: "),
+            ([forbidden(), forbidden(), forbidden()], "most replicas reject this process (replica 1: "),
+            ([empty(), empty(), DOWN], "none"),
+            ([forbidden(), DOWN, DOWN], "none"),
+            ([forbidden(), forbidden(), Ok(leading(3, 5))], "none"),
+        ] {
+            let problem = with_health("far", health).persistent_problem().unwrap_or("none".into());
+            assert!(problem.starts_with(expected), "{expected}: {problem}");
+        }
+        let error = with_health("far", [electing(), electing(), electing()]).why_no_leader();
+        assert_eq!(error, ApiError::new(ErrorKind::NoLeader, "no leader yet, 3 of 3 replicas reachable; try again"));
+    }
+
+    #[test]
+    fn a_leader_that_has_left_the_voters_stays_listed_until_the_next_one_reports() {
+        let mut directory = three();
+        let cluster = "a".parse().unwrap();
+        directory.reported(1, &cluster, StatusReport { voters: addresses(&[1, 4]), ..following(4, 5) });
+        assert!(directory.why_no_leader().message.starts_with("1 of 4 replicas reachable, need 3"));
+        directory.reported(4, &cluster, leading(4, 5));
+        assert_eq!(leader(&directory), Some(4));
+        directory.reported(2, &cluster, StatusReport { voters: addresses(&[2, 9]), ..following(4, 5) });
+        assert_eq!(ids(&directory), [4, 3, 2, 1], "a follower's list changes nothing");
+        directory.reported(1, &cluster, leading(1, 6));
+        assert_eq!(ids(&directory), [3, 2, 1]);
     }
 }

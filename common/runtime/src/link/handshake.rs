@@ -154,3 +154,86 @@ pub(super) async fn upgrade(
     stream.fill_buf().await.map_err(|error| CallError::of(&error, false, false))?;
     Ok((Box::new(stream), cluster))
 }
+
+#[cfg(test)]
+mod tests {
+    use bazaar_protocol::internal::ClientHello;
+    use tokio::{io::AsyncWriteExt, net::TcpListener};
+
+    use super::*;
+    use crate::security::tls::Connector;
+
+    const OWN: Identity = Identity::Replica(1);
+
+    fn hello() -> Hello<ClientHello> {
+        let details = ClientHello { wants_status: true };
+        Hello { from: Identity::Frontend, to: OWN, cluster: None, binary_version: 2, details }
+    }
+
+    /// The error for a valid request after this change.
+    fn refusal(change: impl FnOnce(&mut Request)) -> Option<(ErrorKind, String)> {
+        let mut request = hello().request("host").map(Into::into);
+        change(&mut request);
+        Hello::<ClientHello>::of(&request, OWN, &"a".parse().unwrap()).err().map(|error| (error.kind, error.message))
+    }
+
+    #[test]
+    fn only_an_upgrade_to_this_version_of_the_protocol_is_accepted() {
+        assert_eq!(refusal(|_| ()), None);
+        let message = format!("expected an upgrade to {PROTOCOL}; run the same version everywhere");
+        for found in [
+            refusal(|request| _ = request.headers_mut().insert(header::UPGRADE, "bazaar-link/1".parse().unwrap())),
+            refusal(|request| _ = request.headers_mut().remove(header::UPGRADE)),
+            refusal(|request| *request.method_mut() = Method::POST),
+            refusal(|request| *request.version_mut() = Version::HTTP_10),
+        ] {
+            assert_eq!(found, Some((ErrorKind::InvalidRequest, message.clone())));
+        }
+    }
+
+    #[test]
+    fn a_process_cannot_give_another_name_than_that_of_its_certificate() {
+        let with_certificate = |owner| refusal(|request| _ = request.extensions_mut().insert(Peer(owner)));
+        assert_eq!(with_certificate(Identity::Frontend), None);
+        let message = "the certificate belongs to catalog, not to frontend".to_owned();
+        assert_eq!(with_certificate(Identity::Catalog), Some((ErrorKind::Forbidden, message)));
+    }
+
+    #[test]
+    fn a_binary_must_support_the_version_of_the_cluster() {
+        assert_eq!([1, 2].map(|version| hello().check_version(version).is_ok()), [true, true]);
+        assert_eq!(hello().check_version(3).unwrap_err().message, format!("{RELEASE_TOO_OLD} 3; upgrade it"));
+    }
+
+    #[tokio::test]
+    async fn both_halves_of_the_handshake_fill_a_packet() {
+        let (response, _link) = hello().accept(&"a".parse().unwrap());
+        for headers in [hello().request("host").headers(), response.headers()] {
+            assert_eq!(headers[PADDING].len(), 1_500);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_response_that_is_no_upgrade_is_an_error_that_says_what_arrived() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        for (response, reason) in [
+            ("HTTP/1.1 200 OK\r\nx-cluster-id: a\r\ncontent-length: 0\r\n\r\n", "unexpected response with status 200"),
+            ("HTTP/1.1 500 Error\r\ncontent-length: 9\r\n\r\ncut", "end of file before message length reached"),
+            ("nonsense\r\n\r\n", "the response is not HTTP; check that both sides have the same [tls]"),
+            ("", "connection closed before message completed"),
+        ] {
+            let mut connection = Connection::open(&Connector::default(), &address, "").await.unwrap();
+            let respond = async {
+                let mut stream = BufReader::new(listener.accept().await.unwrap().0);
+                let mut head = String::new();
+                while !head.ends_with("\r\n\r\n") {
+                    assert_ne!(stream.read_line(&mut head).await.unwrap(), 0);
+                }
+                stream.write_all(response.as_bytes()).await.unwrap();
+            };
+            let (upgraded, ()) = tokio::join!(upgrade(&mut connection, hello().request(&address)), respond);
+            assert_eq!(upgraded.err(), Some(CallError::Broken(reason.into())));
+        }
+    }
+}

@@ -101,3 +101,38 @@ impl Cut {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use futures::{FutureExt, poll};
+    use signal_hook::{
+        consts::{SIGUSR1, SIGUSR2},
+        low_level::raise,
+    };
+    use tokio::sync::oneshot;
+
+    use super::*;
+    use crate::testing::{alone, wait_until};
+
+    #[test]
+    fn between_the_two_signals_only_the_links_between_replicas_stall() {
+        alone(async || {
+            enable().unwrap();
+            let cut = |from| Cut::between(from, Identity::Replica(1));
+            let (arrive, message) = oneshot::channel();
+            let mut transfer = pin!(cut(Identity::Replica(2)).suspending(message));
+            assert!(!is_isolated() && poll!(&mut transfer).is_pending());
+
+            raise(SIGUSR1).unwrap();
+            wait_until("the process is isolated", is_isolated).await;
+            arrive.send("late").unwrap();
+            assert_eq!(cut(Identity::Replica(2)).healed().now_or_never(), None);
+            assert!(poll!(&mut transfer).is_pending());
+            assert_eq!(cut(Identity::Frontend).suspending(async { 7 }).now_or_never(), Some(7));
+
+            raise(SIGUSR2).unwrap();
+            assert_eq!(transfer.await, Ok("late"));
+            assert!(!is_isolated());
+        });
+    }
+}

@@ -139,4 +139,12 @@ mod tests {
         pulse.measured(millis(80));
         assert_eq!(pulse.round_trip(), Some(millis(80)));
     }
+
+    #[test]
+    fn a_link_is_dead_after_more_than_three_seconds_without_a_byte() {
+        let start = Instant::now();
+        let mut pulse = Pulse::new(start);
+        pulse.heard(start + Duration::from_secs(1));
+        assert_eq!([4_000, 4_001].map(|millis| pulse.is_dead(start + Duration::from_millis(millis))), [false, true]);
+    }
 }

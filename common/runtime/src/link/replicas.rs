@@ -281,3 +281,223 @@ impl Replicas {
         let _ = tokio::time::timeout(LEAVE_TIMEOUT, join_all(links.iter().map(LinkSender::closed))).await;
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use bazaar_protocol::{
+        internal::StatusReport,
+        status::events::{CheckResult, HealthCheck},
+    };
+    use futures::poll;
+    use tokio::sync::oneshot;
+
+    use super::*;
+    use crate::{
+        link::{
+            Link,
+            directory::tests::{addresses, following, leading},
+            tests::{over, replica, unconnected},
+        },
+        testing::wait_until,
+    };
+
+    const FRONTEND: Option<&str> = Some("0.0.0.0:8080");
+    const CATALOG: Option<&str> = None;
+
+    /// Knows the replicas 1 to 3. Nothing is dialed.
+    fn replicas(public: Option<&str>) -> Arc<Replicas> {
+        let replica = |id| {
+            let host = format!("replica-{id}");
+            format!("[[replica]]\nid = {id}\nservice = '{host}:1'\npeers = '{host}:2'\nadmin = '{host}:3'\n")
+        };
+        let config = ClusterConfig::parse(&[1, 2, 3].map(replica).concat()).unwrap();
+        Replicas::new(&config, Connector::default(), None, public.map(|address| address.parse().unwrap()))
+    }
+
+    fn report(replicas: &Replicas, id: ReplicaId, report: StatusReport) {
+        replicas.update(|directory| directory.reported(id, &"a".parse().unwrap(), report));
+    }
+
+    /// Both ends of a link to a replica, in memory.
+    struct Wire {
+        near: Link<ToReplica, ()>,
+        far: Link<(), ToReplica>,
+    }
+
+    impl Wire {
+        fn to(replicas: &Replicas, id: ReplicaId) -> Self {
+            let (near, far) = tokio::io::duplex(4_096);
+            let wire = Self { near: over(near), far: over(far) };
+            replicas.links.lock().insert(id, wire.near.sender());
+            wire
+        }
+
+        /// The messages since the last call.
+        async fn sent(&mut self) -> Vec<ToReplica> {
+            drop(self.near.call(|to| ToReplica::Read(Vec::new(), to), None));
+            let mut messages = Vec::new();
+            loop {
+                match self.far.receive().await.unwrap().0 {
+                    ToReplica::Read(..) => return messages,
+                    message => messages.push(message),
+                }
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn a_frontend_tells_each_new_leader_once_how_it_found_it() {
+        use CheckResult::{Leader, Silent, StaleLeader};
+        for public in [FRONTEND, CATALOG] {
+            let replicas = replicas(public);
+            let [mut new, hung, _stale] = [3, 2, 1].map(|id| Wire::to(&replicas, id));
+            hung.near.shared.pulse.lock().pinged(Instant::now());
+            for (id, term) in [(1, 4), (2, 5), (3, 6), (3, 6)] {
+                report(&replicas, id, leading(id, term));
+            }
+            let checks = [(3, Leader, 6), (2, Silent, 5), (1, StaleLeader, 4)]
+                .map(|(replica, result, term)| HealthCheck { replica, result, term });
+            let found = ToReplica::Found { term: 6, checks: checks.into() };
+            assert_eq!(new.sent().await, Vec::from_iter(public.and(Some(found))));
+        }
+    }
+
+    #[test]
+    fn the_time_without_a_leader_counts_from_the_start_or_from_its_loss() {
+        let replicas = replicas(FRONTEND);
+        let hour = Duration::from_hours(1);
+        assert!(replicas.leaderless_for().is_some());
+        let marked = Some(Instant::now() + hour);
+        *replicas.lost_leader_at.lock() = marked;
+        report(&replicas, 1, following(3, 5));
+        assert_eq!(*replicas.lost_leader_at.lock(), marked, "a report does not restart the time");
+        report(&replicas, 3, leading(3, 5));
+        assert_eq!(replicas.leaderless_for(), None);
+        replicas.update(|directory| directory.failed(3, CallError::Refused));
+        assert!(replicas.leaderless_for().is_some());
+    }
+
+    #[tokio::test]
+    async fn from_the_second_check_a_frontend_asks_the_followers_of_an_unreachable_leader_in_turn() {
+        for (public, expected) in [(FRONTEND, [&[][..], &[2], &[1], &[2], &[], &[1]]), (CATALOG, [&[][..]; 6])] {
+            let replicas = replicas(public);
+            let mut wires = [1, 2].map(|id| (id, Wire::to(&replicas, id)));
+            report(&replicas, 1, following(3, 5));
+            report(&replicas, 2, following(3, 5));
+            replicas.update(|directory| directory.failed(3, CallError::Timeout));
+            let (mut was_unreachable, mut checks_in_a_row) = (Vec::new(), 0);
+            for (check, expected) in expected.into_iter().enumerate() {
+                if check == 4 {
+                    replicas.update(|directory| directory.failed(2, CallError::Refused));
+                }
+                replicas.ask_for_a_reachable_leader(&mut was_unreachable, &mut checks_in_a_row);
+                let mut asked: Vec<ReplicaId> = Vec::new();
+                for (id, wire) in &mut wires {
+                    if wire.sent().await == [ToReplica::Lead] {
+                        asked.push(*id);
+                    }
+                }
+                assert_eq!(asked, expected, "check {check}");
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn health_checks_give_up_a_silent_leader_and_ask_its_follower_to_lead() {
+        let mut replicas = replicas(FRONTEND);
+        Arc::get_mut(&mut replicas).unwrap().check_every = Duration::from_millis(5);
+        let mut follower = Wire::to(&replicas, 1);
+        let silent = unconnected(None);
+        while !silent.is_silent() {
+            silent.shared.pulse.lock().pinged(Instant::now());
+        }
+        replicas.links.lock().insert(3, silent.sender());
+        report(&replicas, 1, following(3, 5));
+        report(&replicas, 3, leading(3, 5));
+        let messages = async {
+            let mut next = async || follower.far.receive().await.unwrap().0;
+            [next().await, next().await, next().await]
+        };
+        tokio::select! {
+            never = replicas.check_health() => match never {},
+            messages = messages => {
+                use ToReplica::{CheckHealth, Lead};
+                assert!(matches!(messages, [CheckHealth { .. }, CheckHealth { .. }, Lead]), "{messages:?}");
+            }
+        }
+        assert_eq!(replicas.directory().unreachable_leader(), [(1, 3)]);
+    }
+
+    #[tokio::test]
+    async fn a_frontend_advertises_the_address_of_its_host_unless_its_own_says_more() {
+        for (public, local, expected) in [
+            ("0.0.0.0:80", "127.0.0.1", "127.0.0.1:80"),
+            ("127.0.0.1:80", "192.0.2.1", "192.0.2.1:80"),
+            ("127.0.0.2:80", "127.0.0.1", "127.0.0.2:80"),
+            ("192.0.2.2:80", "192.0.2.1", "192.0.2.2:80"),
+        ] {
+            let replicas = replicas(Some(public));
+            replicas.note_address(&unconnected(local.parse().ok()));
+            assert_eq!(replicas.public(), expected.parse().ok());
+        }
+    }
+
+    #[tokio::test]
+    async fn a_stopping_frontend_says_so_and_waits_for_its_links_to_close() {
+        let replicas = replicas(FRONTEND);
+        let mut wire = Wire::to(&replicas, 1);
+        let mut leaving = std::pin::pin!(replicas.leave());
+        assert!(poll!(&mut leaving).is_pending());
+        assert_eq!((wire.sent().await, replicas.public()), (vec![ToReplica::Leave], None));
+        assert!(replicas.link(1).is_some());
+        wire.near.close();
+        assert!(poll!(&mut leaving).is_ready() && replicas.link(1).is_none());
+    }
+
+    #[tokio::test]
+    async fn each_replica_has_one_task_which_ends_when_the_replica_moves_or_is_removed() {
+        let replicas = replicas(FRONTEND);
+        let tasks = Mutex::new(Vec::new());
+        let start = |id, _| {
+            let (task, running) = oneshot::channel::<Infallible>();
+            tasks.lock().push((id, task));
+            async { running.await.expect("the test keeps the sender") }
+        };
+        let running = || Vec::from_iter(tasks.lock().iter().map(|(id, task)| (*id, !task.is_closed())));
+        let changes = async {
+            wait_until("all have started", || running().len() == 3).await;
+            report(&replicas, 3, StatusReport { voters: addresses(&[1, 3, 4]), ..leading(3, 5) });
+            wait_until("the new replica has a task", || running().len() >= 4).await;
+            let mut voters = addresses(&[1, 3]);
+            voters[0].service = "moved:1".into();
+            report(&replicas, 3, StatusReport { voters, ..leading(3, 5) });
+            let mut expected = vec![(3, true), (2, true), (1, false), (4, false), (1, true)];
+            wait_until("two tasks have ended", || running() == expected).await;
+            report(&replicas, 3, leading(3, 5));
+            expected.splice(4.., [(1, false), (1, true)]);
+            wait_until("the replica has moved back", || running() == expected).await;
+        };
+        tokio::select! {
+            never = replicas.for_each(start) => match never {},
+            () = changes => {}
+        }
+    }
+
+    #[tokio::test]
+    async fn a_new_link_asks_for_the_status_at_once_and_is_closed_if_it_leads_to_another_cluster() {
+        let (address, mut links) = replica(1, "b").await;
+        let replicas = replicas(FRONTEND);
+        let dialer = Dialer::new(Connector::default(), replicas.own, Identity::Replica(1), address);
+        tokio::spawn(Arc::clone(&replicas).stay_connected(1, dialer));
+        let (hello, mut link) = links.recv().await.unwrap();
+        assert!(hello.from == Identity::Frontend && hello.details.wants_status);
+        let check = tokio::time::timeout(Duration::from_secs(60), link.receive()).await.unwrap().unwrap().0;
+        let public = "127.0.0.1:8080".parse().ok();
+        assert!(matches!(check, ToReplica::CheckHealth { frontend, .. } if frontend == public), "{check:?}");
+
+        report(&replicas, 3, leading(3, 5));
+        link.send(&Extensible(following(2, 9)), None);
+        wait_until("the link closes", || !link.is_open()).await;
+        assert_eq!(replicas.cluster().as_deref(), Some("a"));
+    }
+}

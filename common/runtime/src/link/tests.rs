@@ -1,12 +1,43 @@
-use tokio::io::{DuplexStream, duplex};
+use axum::{Router, extract::Request, routing::get};
+use bazaar_protocol::internal::{ClientHello, Protocol};
+use tokio::{
+    io::{DuplexStream, duplex},
+    net::TcpListener,
+};
 
 use super::*;
+use crate::{ApiFailure, HttpLimits, security::tls::Identity};
 
 const TEST_FRAME_BYTES_MAX: usize = 1_024;
 
-fn over<Out, In: DeserializeOwned + Send + 'static>(stream: DuplexStream) -> Link<Out, In> {
+pub(super) fn over<Out, In: DeserializeOwned + Send + 'static>(stream: DuplexStream) -> Link<Out, In> {
     let stream: Box<dyn Transport> = Box::new(stream);
     Link::start(async { Some(stream) }, TEST_FRAME_BYTES_MAX, "test".parse().unwrap(), None, Cut::NEVER)
+}
+
+/// A replica's end of a link, with the hello that opened it.
+pub(super) type Accepted = (Hello<ClientHello>, Link<<ClientHello as Protocol>::Down, <ClientHello as Protocol>::Up>);
+
+/// Listens as replica `id` of `cluster`. Returns its address, and the links that it accepts.
+pub(super) async fn replica(id: u64, cluster: &str) -> (String, mpsc::UnboundedReceiver<Accepted>) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    let cluster: ClusterId = cluster.parse().unwrap();
+    let (accepted, links) = mpsc::unbounded_channel();
+    let accept = move |request: Request| async move {
+        let hello = Hello::<ClientHello>::of(&request, Identity::Replica(id), &cluster)?;
+        let (response, link) = hello.accept(&cluster);
+        let _ = accepted.send((hello, link));
+        Ok::<_, ApiFailure>(response)
+    };
+    let routes = Router::new().route(ClientHello::PATH, get(accept));
+    tokio::spawn(crate::serve(listener, routes, HttpLimits::default(), CancellationToken::new()));
+    (address, links)
+}
+
+/// A link whose connection never opens, so that a test can play the part of its tasks.
+pub(super) fn unconnected<Out>(local_ip: Option<IpAddr>) -> Link<Out, ()> {
+    Link::start(std::future::pending(), TEST_FRAME_BYTES_MAX, "test".parse().unwrap(), local_ip, Cut::NEVER)
 }
 
 /// A message in wire format: a length prefix, then the frame.
@@ -19,7 +50,7 @@ fn framed(message: &impl Serialize) -> Vec<u8> {
 async fn a_slow_message_arrives_while_a_silent_link_closes() {
     let (near, mut peer) = duplex(16_384);
     let mut slow: Link<(), String> = over(near);
-    let (near, _silent_peer) = duplex(16_384);
+    let (near, mut silent_peer) = duplex(16_384);
     let mut silent: Link<(), String> = over(near);
     let text = "x".repeat(15);
     let frame = codec::encode(&Frame::Message(&text, Cause::default()));
@@ -31,6 +62,14 @@ async fn a_slow_message_arrives_while_a_silent_link_closes() {
     assert_eq!(slow.receive().await.unwrap().0, text);
     assert!(slow.partly_received_at().is_some());
     assert!(silent.receive().await.is_none());
+    assert!(silent.is_awaited());
+
+    let mut pings = BytesMut::new();
+    while silent_peer.read_buf(&mut pings).await.unwrap() > 0 {}
+    for (number, frame) in (1..).zip(std::iter::from_fn(|| next_frame(&mut pings, usize::MAX).unwrap())) {
+        let Ok(Frame::<()>::Ping { padding, .. }) = codec::decode(&frame) else { panic!("{frame:?}") };
+        assert_eq!(padding.len(), if number % 10 == 0 { 1_500 } else { 0 }, "every tenth ping fills a packet");
+    }
 }
 
 #[tokio::test]
@@ -99,8 +138,9 @@ async fn a_full_queue_drops_periodic_messages_and_closes_the_link_for_others() {
     let (near, _far) = duplex(1);
     let link: Link<u8, ()> = over(near);
     (0..2 * QUEUED_FRAMES_MAX).for_each(|_| link.offer(&1));
-    assert!(link.is_open());
-    (0..QUEUED_FRAMES_MAX).for_each(|_| link.send(&1, None));
+    (0..QUEUED_FRAMES_MAX / 2).for_each(|_| link.send(&1, None));
+    assert!(link.is_open(), "periodic messages leave half of the queue to others");
+    link.send(&1, None);
     assert!(!link.is_open());
 }
 
@@ -114,4 +154,38 @@ async fn an_invalid_frame_closes_the_link() {
         assert!(link.receive().await.is_none());
         assert!(!link.shared.pulse.lock().is_dead(Instant::now()), "{bytes:?}");
     }
+}
+
+#[tokio::test]
+async fn a_closed_link_fails_its_calls_queues_nothing_and_has_no_round_trip() {
+    let link: Link<ReplyTo<u8>, ()> = unconnected(None);
+    link.shared.pulse.lock().measured(PING_EVERY);
+    let call = link.call(|to| to, None);
+    assert_eq!(link.round_trip(), Some(PING_EVERY));
+    link.close();
+    assert!(matches!(futures::FutureExt::now_or_never(call), Some(Err(CallError::Broken(_)))));
+    assert_eq!(link.round_trip(), None);
+    link.send(&ReplyTo(7, PhantomData), None);
+    assert_eq!(link.shared.outgoing.capacity(), QUEUED_FRAMES_MAX - 1);
+}
+
+#[tokio::test]
+async fn any_bytes_are_progress_unless_they_arrive_after_the_peer_has_given_up() {
+    let link: Link<(), ()> = unconnected(None);
+    let (received, mut messages) = mpsc::channel::<(String, Cause)>(8);
+    let read = async |bytes: &[u8]| link.shared.read(bytes, &received, TEST_FRAME_BYTES_MAX).await;
+    let bytes = framed(&"text");
+    read(&bytes).await.unwrap();
+    assert_eq!(messages.try_recv().unwrap().0, "text");
+    assert_eq!((link.partly_received_bytes(), link.partly_received_at()), (0, None));
+
+    link.shared.pulse.lock().pinged(Instant::now());
+    assert!(link.is_awaited());
+    read(&bytes[..5]).await.unwrap();
+    assert!(!link.is_awaited() && link.partly_received_at().is_some());
+    assert_eq!(link.partly_received_bytes(), 5);
+
+    link.shared.pulse.lock().heard(Instant::now() - Duration::from_secs(4));
+    assert_eq!(read(&bytes).await.unwrap_err().kind(), io::ErrorKind::TimedOut);
+    assert!(messages.is_empty());
 }

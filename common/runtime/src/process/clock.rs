@@ -63,4 +63,9 @@ mod tests {
         let late = second_tick(ticks(every * 3)).await;
         assert_eq!((late - early).as_nanos() % every.as_nanos(), 0);
     }
+
+    #[tokio::test]
+    async fn missed_ticks_are_not_made_up() {
+        assert_eq!(ticks(Duration::from_secs(1)).missed_tick_behavior(), MissedTickBehavior::Skip);
+    }
 }

@@ -54,3 +54,46 @@ fn write(file: &Path, text: &str) -> io::Result<()> {
     file.parent().map_or(Ok(()), fs::create_dir_all)?;
     fs::write(&draft, text).and_then(|()| fs::rename(&draft, file)).inspect_err(|_| drop(fs::remove_file(&draft)))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{process::location::CONFIG_NOTE, testing::alone};
+
+    const STOCKS: &str = "config/stocks.toml";
+
+    fn provided() -> Vec<PathBuf> {
+        provide(Path::new(CONFIG_DEFAULT)).unwrap()
+    }
+
+    #[test]
+    fn only_missing_files_are_written_and_only_those_are_withdrawn() {
+        alone(async || {
+            let written = provided();
+            assert_eq!(written, [STOCKS, CONFIG_DEFAULT].map(Path::new));
+            bazaar_protocol::config::ClusterConfig::parse(&fs::read_to_string(CONFIG_DEFAULT).unwrap()).unwrap();
+            withdraw(&written);
+            assert!(!Path::new("config").exists());
+
+            write(Path::new(STOCKS), "own").unwrap();
+            withdraw(&provided());
+            assert_eq!(fs::read_to_string(STOCKS).unwrap(), "own");
+            assert_eq!(fs::read_dir("config").unwrap().count(), 1);
+        });
+    }
+
+    #[test]
+    fn nothing_is_written_where_a_configuration_is_or_has_been() {
+        alone(async || {
+            assert!(provide(Path::new("other.toml")).unwrap().is_empty());
+            write(Path::new(CONFIG_DEFAULT), "own").unwrap();
+            assert!(provided().is_empty());
+            fs::remove_file(CONFIG_DEFAULT).unwrap();
+            std::os::unix::fs::symlink("unmounted", CONFIG_DEFAULT).unwrap();
+            assert!(provided().is_empty());
+            fs::remove_file(CONFIG_DEFAULT).unwrap();
+            write(&Path::new("data").join(CONFIG_NOTE), CONFIG_DEFAULT).unwrap();
+            assert!(provided().is_empty());
+        });
+    }
+}

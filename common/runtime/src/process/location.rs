@@ -101,6 +101,9 @@ mod tests {
     fn data_lies_beside_its_configuration() {
         assert_eq!(implied_data(Path::new("/a/config/cluster.toml")), Path::new("/a/data"));
         assert_eq!(implied_data(Path::new("/a/copy/cluster.toml")), Path::new("/a/copy/data"));
+        assert_eq!(implied_data(Path::new("/etc/bazaar/cluster.toml")), Path::new("data"));
+        let paths = ["/etc/bazaar/other.toml", "/etc/bazaar/a/cluster.toml", "/a/cluster.toml"];
+        assert_eq!(paths.map(|path| is_installed(Path::new(path))), [true, false, false]);
     }
 
     #[test]
@@ -112,5 +115,42 @@ mod tests {
         let before = data.canonicalize().unwrap();
         fs::remove_dir(&data).unwrap();
         assert_eq!(resolved(&data), before);
+    }
+
+    #[test]
+    fn a_dangling_link_is_followed_and_a_loop_is_not() {
+        let directory = tempfile::tempdir().unwrap();
+        let root = directory.path().canonicalize().unwrap();
+        for (link, target) in [("link", "missing"), ("loop", "loop")] {
+            std::os::unix::fs::symlink(target, root.join(link)).unwrap();
+            assert_eq!(resolved(&root.join(link)), root.join(target));
+        }
+    }
+
+    #[test]
+    fn the_search_finds_the_nearest_configuration_that_the_user_owns() {
+        crate::testing::alone(async || {
+            let checkout = env::current_dir().unwrap().join(CONFIG_DEFAULT);
+            for directory in ["config", "second"] {
+                fs::create_dir(directory).unwrap();
+            }
+            fs::write(CONFIG_DEFAULT, "").unwrap();
+            assert_eq!(nearest_config(false), Path::new(CONFIG_DEFAULT));
+            env::set_current_dir("second").unwrap();
+            assert_eq!(nearest_config(false), checkout);
+            let installed = Some(CONFIG_INSTALLED).filter(|file| Path::new(file).exists());
+            assert_eq!(nearest_config(true), Path::new(installed.unwrap_or(CONFIG_DEFAULT)));
+            fs::write("cluster.toml", "").unwrap();
+            assert_eq!(nearest_config(false), Path::new("cluster.toml"));
+
+            // Only root can give a file away. For others, the root directory belongs to a stranger.
+            if geteuid().is_root() {
+                std::os::unix::fs::chown("cluster.toml", Some(1), None).unwrap();
+            } else {
+                fs::remove_file("cluster.toml").unwrap();
+                std::os::unix::fs::symlink("/", "cluster.toml").unwrap();
+            }
+            assert_eq!(nearest_config(false), checkout);
+        });
     }
 }

@@ -29,3 +29,38 @@ pub fn of_lock(file: &Path) -> Option<u32> {
 pub fn name(pid: Option<u32>) -> String {
     pid.map_or("another process".into(), |pid| format!("another process (pid {pid})"))
 }
+
+#[cfg(test)]
+mod tests {
+    use std::net::{TcpListener, TcpStream};
+
+    use super::*;
+    use crate::testing::alone;
+
+    /// A child of another test would hold copies of the sockets while it starts.
+    #[test]
+    fn a_port_is_occupied_by_a_listener_on_an_overlapping_address() {
+        alone(async || {
+            let own = Some(std::process::id());
+            let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+            let address = listener.local_addr().unwrap();
+            // Another process may listen at the same port of another address.
+            let is_own = |host, port| of_address(&Address::new(host, port)) == own;
+            assert!(is_own("127.0.0.1", address.port()) && is_own("0.0.0.0", address.port()));
+            assert!(!is_own("127.0.0.2", address.port()));
+            let client = TcpStream::connect(address).unwrap();
+            assert!(!is_own("127.0.0.1", client.local_addr().unwrap().port()));
+        });
+    }
+
+    #[test]
+    #[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "needs /proc")]
+    fn a_file_is_occupied_by_the_process_that_has_locked_it() {
+        let [locked, free] = [(); 2].map(|()| tempfile::NamedTempFile::new().unwrap());
+        let handles = [locked.reopen().unwrap(), locked.reopen().unwrap()];
+        handles.iter().for_each(|handle| handle.lock_shared().unwrap());
+        // The kernel's list can skip a line while other locks come and go.
+        assert!((0..100).any(|_| of_lock(locked.path()) == Some(std::process::id())));
+        assert_ne!(of_lock(free.path()), Some(std::process::id()));
+    }
+}

@@ -424,4 +424,21 @@ mod tests {
             assert!(parse_log_filter(invalid).unwrap_err().to_string().contains("the levels are"), "{invalid}");
         }
     }
+
+    #[test]
+    fn a_name_that_resolves_to_loopback_is_a_warning_unless_it_says_so() {
+        crate::testing::alone(async || {
+            for (host, resolved, warns) in [
+                ("order-1", "127.0.1.1", true),
+                ("notlocalhost.example", "::1", true),
+                ("order-1", "192.0.2.1", false),
+                ("127.0.0.1", "127.0.0.1", false),
+                ("shop.LocalHost", "127.0.0.1", false),
+            ] {
+                warn_if_loopback(&Address::new(host, 80), resolved.parse().unwrap(), "it");
+                let warning = format!("WARN other machines cannot reach it, because {host} resolves to the loopback");
+                assert_eq!(crate::testing::logged().concat().starts_with(&warning), warns, "{host} {resolved}");
+            }
+        });
+    }
 }

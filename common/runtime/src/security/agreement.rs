@@ -78,7 +78,10 @@ impl Drop for Comparison {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
+    use crate::{Auth, Tls, security::tls::Identity};
 
     #[test]
     fn only_a_persistent_difference_is_a_warning() {
@@ -99,5 +102,47 @@ mod tests {
         assert_eq!(warned(&old, 3 * PATIENCE), [text]);
         drop(comparison);
         assert!(warnings::of(Topic::Disagreement).is_empty());
+    }
+
+    #[test]
+    fn a_fingerprint_changes_with_the_meaning_of_its_file_and_not_with_the_order() {
+        crate::testing::alone(async || {
+            let names = ["catalog.bazaar.internal".to_owned()];
+            let pairs = [(); 2].map(|()| rcgen::generate_simple_self_signed(names.clone()).unwrap());
+            let certificates = pairs.each_ref().map(|pair| pair.cert.pem());
+            let tokens = ["a", "b"].map(|name| {
+                format!("[[token]]\nname = '{name}'\nhash = '{}'\nscopes = ['read']\n", blake3::hash(name.as_bytes()))
+            });
+            for (file, text) in [("own.pem", &certificates[0]), ("own.key", &pairs[0].signing_key.serialize_pem())] {
+                fs::write(file, text).unwrap();
+            }
+            let write = |order: &[usize]| {
+                for (file, entries) in [("ca.pem", &certificates), ("tokens.toml", &tokens)] {
+                    fs::write(file, String::from_iter(order.iter().map(|index| entries[*index].as_str()))).unwrap();
+                }
+            };
+            let load = |anonymous_reads: bool| {
+                let config = ClusterConfig::parse(&format!(
+                    "[tls]\nca = 'ca.pem'\ncertificate = 'own.pem'\nkey = 'own.key'\n\
+                     [auth]\ntokens = 'tokens.toml'\nanonymous_reads = {anonymous_reads}\n\
+                     [[replica]]\nid = 1\nservice = 'h:1'\npeers = 'h:2'\nadmin = 'h:3'"
+                ))
+                .unwrap();
+                (Tls::of_server(&config, Identity::Catalog).unwrap(), Auth::load(config.auth.as_ref()).unwrap())
+            };
+            write(&[0, 1]);
+            let (tls, auth) = load(false);
+            let first = own();
+            let changed =
+                || Vec::from_iter(own().into_iter().filter(|(it, hash)| first[it] != *hash).map(|(it, _)| it));
+            for (order, expected) in [(&[0][..], &[Shared::Tokens, Shared::CaCertificates][..]), (&[1, 0], &[])] {
+                write(order);
+                tls.reload();
+                auth.reload();
+                assert_eq!(changed(), expected);
+            }
+            load(true);
+            assert_eq!(changed(), [Shared::Settings]);
+        });
     }
 }

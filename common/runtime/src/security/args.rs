@@ -131,6 +131,9 @@ mod tests {
         let given = SecurityArgs { tokens: Some("t.toml".into()), ..SecurityArgs::default() };
         let auth = applied(&given, &more).unwrap().auth.unwrap();
         assert_eq!((auth.tokens.as_str(), auth.anonymous_reads), ("t.toml", true));
+        for more in [TLS, &more.replace("true", "false")] {
+            assert!(!applied(&given, more).unwrap().auth.unwrap().anonymous_reads, "{more}");
+        }
     }
 
     #[test]

@@ -170,4 +170,22 @@ mod tests {
             assert_eq!(reason(false), Some("web pages cannot use this listener"));
         }
     }
+
+    #[test]
+    fn a_foreign_page_may_read_from_a_public_listener() {
+        let request =
+            Request::get("/").header("origin", "https://other.example").header("sec-fetch-site", "cross-site");
+        assert_eq!(check(&request.body(().into()).unwrap(), &AllowedHosts::Any, true), Ok(()));
+    }
+
+    #[test]
+    fn only_localhost_and_loopback_addresses_are_loopback_hosts() {
+        let is_loopback = |host: &str| is_for_loopback(&HeaderMap::from_iter([(header::HOST, host.parse().unwrap())]));
+        for host in ["localhost", "localhost:80", "127.0.0.2:80", "[::1]", "[::1]:80"] {
+            assert!(is_loopback(host), "{host}");
+        }
+        for host in ["192.0.2.1:80", "[fd00::1]", "localhost.example", "localhost:x", ""] {
+            assert!(!is_loopback(host), "{host}");
+        }
+    }
 }

@@ -258,6 +258,7 @@ mod tests {
     };
 
     use super::{DataDir, MARKER, draft_of, has_marker, write_with_sync};
+    use crate::testing::alone;
 
     #[test]
     fn new_content_is_synced_before_it_replaces_the_old_and_the_directory_afterwards() {
@@ -298,6 +299,7 @@ mod tests {
         let disk = directory.path().join("disk");
         let link = directory.path().join("link");
         fs::create_dir_all(disk.join("lost+found")).unwrap();
+        fs::create_dir(disk.join(".snapshot")).unwrap();
         symlink(&disk, &link).unwrap();
         drop(DataDir::open(&link, "catalog", 1).unwrap());
         assert!(disk.join("BAZAAR").exists());
@@ -308,16 +310,19 @@ mod tests {
         fs::write(foreign.join("letters.txt"), "private").unwrap();
         let error = DataDir::open(&foreign, "catalog", 1).unwrap_err().to_string();
         assert!(error.contains("is not a data directory, but contains \"letters.txt\""), "{error}");
+        assert_eq!(DataDir::check(&foreign, "catalog", 1).unwrap_err().to_string(), error);
         assert_eq!((mode(&foreign), fs::read_dir(&foreign).unwrap().count()), (0o755, 1));
     }
 
     #[test]
     fn an_interrupted_first_start_can_be_repeated() {
-        let directory = tempfile::tempdir().unwrap();
-        fs::write(directory.path().join("BAZAAR.new"), "cat").unwrap();
-        fs::write(directory.path().join("LOCK"), "").unwrap();
-        drop(DataDir::open(directory.path(), "catalog", 1).unwrap());
-        DataDir::open(directory.path(), "catalog", 1).unwrap();
+        alone(async || {
+            let directory = tempfile::tempdir().unwrap();
+            fs::write(directory.path().join("BAZAAR.new"), "cat").unwrap();
+            fs::write(directory.path().join("LOCK"), "").unwrap();
+            drop(DataDir::open(directory.path(), "catalog", 1).unwrap());
+            DataDir::open(directory.path(), "catalog", 1).unwrap();
+        });
     }
 
     #[test]
@@ -348,19 +353,51 @@ mod tests {
 
     #[test]
     fn directories_in_use_or_of_another_kind_or_format_are_rejected() {
+        alone(async || {
+            let directory = tempfile::tempdir().unwrap();
+            let running = DataDir::open(directory.path(), "catalog", 1).unwrap();
+            DataDir::check(directory.path(), "catalog", 1).unwrap();
+            DataDir::check(&directory.path().join("missing"), "catalog", 1).unwrap();
+            assert!(DataDir::check(directory.path(), "catalog", 2).unwrap_err().to_string().contains("older version"));
+            let refused = |kind, format| DataDir::open(directory.path(), kind, format).unwrap_err().to_string();
+            assert!(refused("catalog", 1).contains("in use"));
+            drop(running);
+            assert!(refused("order-replica", 1).contains("(catalog format 1, expected order-replica format 1)"));
+            assert!(refused("catalog", 2).contains("older version (catalog format 1, expected format 2)"));
+            fs::write(directory.path().join("BAZAAR"), "catalog format 7\n").unwrap();
+            assert!(refused("catalog", 2).contains("newer version (catalog format 7, expected format 2)"));
+            fs::write(directory.path().join("BAZAAR"), "cathlog formau 1\n").unwrap();
+            assert!(refused("catalog", 1).contains("is corrupt"));
+        });
+    }
+
+    #[test]
+    fn a_marker_counts_only_for_its_own_kind_and_with_a_plain_number() {
         let directory = tempfile::tempdir().unwrap();
-        let running = DataDir::open(directory.path(), "catalog", 1).unwrap();
-        DataDir::check(directory.path(), "catalog", 1).unwrap();
-        DataDir::check(&directory.path().join("missing"), "catalog", 1).unwrap();
-        assert!(DataDir::check(directory.path(), "catalog", 2).unwrap_err().to_string().contains("older version"));
-        let refused = |kind, format| DataDir::open(directory.path(), kind, format).unwrap_err().to_string();
-        assert!(refused("catalog", 1).contains("in use"));
-        drop(running);
-        assert!(refused("order-replica", 1).contains("(catalog format 1, expected order-replica format 1)"));
-        assert!(refused("catalog", 2).contains("older version (catalog format 1, expected format 2)"));
-        fs::write(directory.path().join("BAZAAR"), "catalog format 7\n").unwrap();
-        assert!(refused("catalog", 2).contains("newer version (catalog format 7, expected format 2)"));
-        fs::write(directory.path().join("BAZAAR"), "cathlog formau 1\n").unwrap();
-        assert!(refused("catalog", 1).contains("is corrupt"));
+        for (label, counts) in [("catalog format 1", true), ("catalog format 01", false), ("other format 1", false)] {
+            fs::write(directory.path().join(MARKER), format!("{label}\n")).unwrap();
+            assert_eq!(has_marker(directory.path(), "catalog"), counts, "{label}");
+        }
+    }
+
+    #[test]
+    fn a_lock_file_may_be_missing_but_not_unreadable() {
+        let directory = tempfile::tempdir().unwrap();
+        DataDir::lock_stopped(directory.path()).unwrap();
+        symlink("LOCK", directory.path().join("LOCK")).unwrap();
+        let error = DataDir::lock_stopped(directory.path()).unwrap_err().to_string();
+        assert!(error.starts_with("cannot read the lock file"), "{error}");
+    }
+
+    #[test]
+    fn the_parent_of_data_directories_is_refused_with_their_names() {
+        let directory = tempfile::tempdir().unwrap();
+        let refusal_with = |names: &[&str]| {
+            names.iter().for_each(|name| fs::create_dir(directory.path().join(name)).unwrap());
+            DataDir::open_stopped(directory.path(), "order-replica", 1).unwrap_err().to_string()
+        };
+        assert!(refusal_with(&["catalog"]).ends_with("is not a data directory"));
+        let error = refusal_with(&["replica-2", "replica-1", "replica-3"]);
+        assert!(error.ends_with("; pass one of its subdirectories: replica-1, replica-2, replica-3"), "{error}");
     }
 }

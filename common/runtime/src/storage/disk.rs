@@ -232,4 +232,54 @@ mod tests {
             assert_eq!(at(margin + 2 * reserve).room(stored, Reserve::Released), Room::Enough);
         }
     }
+
+    #[test]
+    fn a_disk_is_exhausted_once_half_of_the_released_reserve_or_of_the_last_inodes_is_used() {
+        let half = RESERVE_BYTES_MAX / 2;
+        for (free, free_inodes, reserve, expected) in [
+            (0, INODES_MIN, Reserve::Allocated, Room::Reserve),
+            (half, INODES_MIN, Reserve::Released, Room::Reserve),
+            (half - 1, INODES_MIN, Reserve::Released, Room::Exhausted),
+            (half, INODES_MIN / 2, Reserve::Released, Room::Reserve),
+            (half, INODES_MIN / 2 - 1, Reserve::Released, Room::Exhausted),
+        ] {
+            assert_eq!(Space { size: 1 << 40, free, free_inodes }.room(0, reserve), expected, "{free} {free_inodes}");
+        }
+    }
+
+    #[test]
+    fn the_warning_begins_at_a_tenth_of_the_disk_or_at_five_gibibytes() {
+        for (size, plenty) in [(20 << 30, 2 << 30), (1 << 40, 5 << 30)] {
+            let warning = |free| Space { size, free, free_inodes: PLENTY_INODES }.warning(0);
+            assert_eq!(warning(plenty), None);
+            let numbers = format!("only {} of {} MB are free", plenty / 1_000_000, size / 1_000_000);
+            assert!(warning(plenty - 1).unwrap().starts_with(&numbers));
+        }
+    }
+
+    #[test]
+    fn a_check_keeps_one_unlinked_reserve_and_updates_the_warning() {
+        use std::os::unix::fs::MetadataExt as _;
+
+        crate::testing::alone(async || {
+            let directory = Path::new(".");
+            let is_updated_by = |update: &mut dyn FnMut()| {
+                warnings::set(Topic::Disk, "", Some("old".into()));
+                update();
+                warnings::of(Topic::Disk) != ["old"]
+            };
+            assert!(is_updated_by(&mut || warn_if_low(directory)));
+            let mut disk = Disk::new(directory);
+            assert!(is_updated_by(&mut || assert_eq!(disk.check(0), Room::Enough)));
+            assert_eq!((disk.reserve, fs::read_dir(directory).unwrap().count()), (Reserve::Allocated, 0));
+
+            let reserve = |disk: &Disk| disk.file.as_ref().unwrap().metadata().unwrap();
+            let probe = tempfile::tempfile_in(directory).unwrap();
+            if rustix::fs::fallocate(probe, rustix::fs::FallocateFlags::empty(), 0, 1).is_ok() {
+                assert_eq!(reserve(&disk).len(), Space::of(directory).unwrap().reserve());
+            }
+            let first = reserve(&disk).ino();
+            assert_eq!((disk.check(0), reserve(&disk).ino()), (Room::Enough, first));
+        });
+    }
 }

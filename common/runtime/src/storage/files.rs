@@ -88,5 +88,10 @@ mod tests {
             !path.exists()
         });
         assert!(is_deleted);
+        let is_forgotten = (0..6_000).any(|_| {
+            thread::sleep(Duration::from_millis(10));
+            LEFTOVERS.lock().is_empty()
+        });
+        assert!(is_forgotten, "otherwise the thread would never end");
     }
 }

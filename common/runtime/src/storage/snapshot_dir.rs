@@ -175,10 +175,11 @@ mod tests {
 
     #[test]
     fn file_names_with_paths_are_rejected() {
-        for name in ["", ".", "..", "../x", "/etc/passwd", "a/b", "a\0b", ".hidden", "a\\b"] {
+        for name in ["", ".", "..", "../x", "/etc/passwd", "a/b", "a\0b", ".hidden", "a\\b", &"a".repeat(256)] {
             let file = SnapshotFile { name: name.into(), bytes: 1, crc32: 0 };
             assert_eq!(manifest_error(&[file]), format!("the snapshot is corrupt: invalid file name {name:?}"));
         }
+        check_manifest(&[SnapshotFile { name: "a".repeat(255), bytes: 1, crc32: 0 }]).unwrap();
         let file = SnapshotFile { name: "a".into(), bytes: 1, crc32: 0 };
         check_manifest(std::slice::from_ref(&file)).unwrap();
         assert_eq!(manifest_error(&[file.clone(), file]), "the snapshot is corrupt: duplicate file name 'a'");

@@ -228,6 +228,10 @@ mod tests {
     use std::sync::{Arc, mpsc};
 
     use super::*;
+    use crate::{
+        telemetry::metrics::metrics_handle,
+        testing::{alone, logged, wait_until},
+    };
 
     /// Each write blocks until the test supplies its result.
     struct Output {
@@ -286,5 +290,32 @@ mod tests {
         results.send(Ok(usize::MAX)).unwrap();
         logs.flush();
         assert_eq!(lines.try_iter().collect::<Vec<_>>().concat(), b"fir\nthird\nfourth\n");
+    }
+
+    #[test]
+    fn an_interrupted_or_blocked_write_is_continued() {
+        let (logs, results, lines) = started();
+        (&*logs).make_writer().write_all(b"whole\n").unwrap();
+        for result in [Ok(2), Err(io::ErrorKind::Interrupted.into()), Err(io::ErrorKind::WouldBlock.into()), Ok(4)] {
+            results.send(result).unwrap();
+        }
+        logs.flush();
+        assert_eq!(lines.try_iter().collect::<Vec<_>>().concat(), b"whole\n");
+    }
+
+    #[test]
+    fn lost_lines_are_counted_and_reported_once_writing_works_again() {
+        alone(async || {
+            let (logs, results, lines) = started();
+            logs.push(b"too long\n".to_vec(), 1);
+            for result in [Err(io::ErrorKind::StorageFull.into()), Ok(usize::MAX), Ok(usize::MAX)] {
+                logs.push(b"line\n".to_vec(), usize::MAX);
+                results.send(result).unwrap();
+            }
+            wait_until("the queue is empty", || logs.queue().bytes == 0).await;
+            assert_eq!(lines.try_iter().collect::<Vec<_>>().concat(), b"line\nline\n");
+            assert_eq!(logged(), ["WARN log lines were dropped because stderr could not be written lines=2"]);
+            assert!(metrics_handle().render().contains("bazaar_dropped_log_lines_total 2\n"));
+        });
     }
 }

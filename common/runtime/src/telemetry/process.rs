@@ -103,6 +103,7 @@ mod tests {
             "process_resident_memory_bytes",
             "process_threads",
             "process_open_fds",
+            "process_max_fds",
             "process_start_time_seconds",
         ];
         for name in metrics {

@@ -97,3 +97,62 @@ pub(crate) fn log_request(context: &RequestContext, summary: &RequestSummary<'_>
         "{message}"
     );
 }
+
+#[cfg(test)]
+mod tests {
+    use axum::response::IntoResponse;
+
+    use super::*;
+    use crate::{
+        ApiFailure, RequestId,
+        testing::{alone, logged},
+    };
+
+    /// The lines about a request such as `GET /stocks`, which fails with `kind`.
+    fn lines(is_public: bool, request: &str, took_ms: u64, kind: ErrorKind) -> Vec<String> {
+        let (method, path) = request.split_once(' ').unwrap();
+        let summary = RequestSummary { is_public, method, path, took: Duration::from_millis(took_ms) };
+        let context = RequestContext::of(RequestId("id".parse().unwrap()));
+        log_request(&context, &summary, &ApiFailure::new(kind, "why").into_response());
+        logged()
+    }
+
+    #[test]
+    fn slow_requests_and_server_errors_are_logged_unless_the_caller_polls() {
+        use ErrorKind::{Internal, NotFound};
+        alone(async || {
+            let [slow, failed] = [Some("WARN slow request"), Some("WARN request failed")];
+            for (is_public, request, took_ms, kind, expected) in [
+                (true, "GET /stocks", 999, NotFound, None),
+                (true, "GET /stocks", 1_000, NotFound, slow),
+                (true, "GET /stocks", 0, Internal, failed),
+                (true, "GET /readyz", 0, Internal, None),
+                (true, "GET /leader", 0, Internal, None),
+                (true, "GET /readyz", 1_000, Internal, failed),
+                (false, "GET /stocks", 0, Internal, None),
+                (false, "POST /orders", 0, Internal, failed),
+            ] {
+                let (method, path) = request.split_once(' ').unwrap();
+                let fields =
+                    format!("method={method:?} path={path:?} status={} kind={:?}", kind.status(), kind.as_str());
+                let expected = expected.map(|start| format!("{start} request=\"id\" {fields} took_ms={took_ms}"));
+                assert_eq!(lines(is_public, request, took_ms, kind), Vec::from_iter(expected), "{is_public} {request}");
+            }
+            let long = lines(true, &format!("GET {}", "/".repeat(PATH_BYTES_MAX + 1)), 0, Internal);
+            assert_eq!(long[0].matches('/').count(), PATH_BYTES_MAX);
+            set_slow_ms(0);
+            assert_eq!(lines(true, "GET /stocks", 1_000, NotFound), [""; 0]);
+        });
+    }
+
+    #[test]
+    fn a_flood_of_failures_is_counted_instead_of_logged() {
+        alone(async || {
+            let is_logged = || !lines(true, "GET /stocks", 0, ErrorKind::Internal).is_empty();
+            let count = (0..100_000).take_while(|_| is_logged()).count();
+            assert!((LINES_PER_SECOND_MAX as usize..100_000).contains(&count), "{count}");
+            let metrics = crate::telemetry::metrics::metrics_handle().render();
+            assert!(metrics.contains("bazaar_suppressed_log_lines_total 1\n"), "{metrics}");
+        });
+    }
+}

@@ -367,6 +367,7 @@ fn rejection(response: &mut reqwest::blocking::Response) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::{alone, alone_with, logged};
 
     const SAMPLED: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 
@@ -437,5 +438,85 @@ mod tests {
         ] {
             assert_eq!(collector_url(base, |wanted| (wanted == name).then(|| value.into())).as_deref(), expected);
         }
+    }
+
+    #[test]
+    fn only_a_protobuf_response_that_counts_rejected_spans_is_a_rejection() {
+        use opentelemetry_proto::tonic::collector::trace::v1::ExportTracePartialSuccess;
+
+        for (media_type, rejected_spans, expected) in [
+            ("application/x-protobuf", 1, Some("it has rejected 1 spans: \"quota\"")),
+            ("application/x-protobuf", 0, None),
+            ("text/plain", 1, None),
+        ] {
+            let partial_success = Some(ExportTracePartialSuccess { rejected_spans, error_message: "quota".into() });
+            let body = ExportTraceServiceResponse { partial_success }.encode_to_vec();
+            let response = Response::builder().header(CONTENT_TYPE, media_type).body(body).unwrap();
+            assert_eq!(rejection(&mut response.into()).as_deref(), expected);
+        }
+    }
+
+    #[test]
+    fn the_variables_for_traces_take_precedence_and_blank_ones_are_unset() {
+        let variables = [
+            ("OTEL_EXPORTER_OTLP_TIMEOUT", "5"),
+            ("OTEL_EXPORTER_OTLP_TRACES_TIMEOUT", "0"),
+            ("OTEL_EXPORTER_OTLP_CERTIFICATE", "ca.pem"),
+            ("OTEL_EXPORTER_OTLP_TRACES_CERTIFICATE", " "),
+            ("OTEL_PROPAGATORS", "b3, TraceContext"),
+            ("OTHER", ""),
+        ];
+        alone_with(&variables, async || {
+            assert_eq!(export_timeout(), None, "0 means no limit");
+            assert_eq!(empty_variables(), ["OTEL_EXPORTER_OTLP_TRACES_CERTIFICATE"]);
+            assert_eq!(choices("OTEL_PROPAGATORS", &["tracecontext", "none"]), ["tracecontext"]);
+            let warning = "WARN ignoring 'b3' in OTEL_PROPAGATORS; expected one of: tracecontext, none";
+            assert_eq!(logged(), [warning]);
+            std::fs::write("ca.pem", "").unwrap();
+            let error = http_client("https://localhost").unwrap_err();
+            assert_eq!(error.to_string(), "ca.pem has no valid certificate in PEM format");
+        });
+    }
+
+    #[test]
+    fn a_ratio_applies_once_to_each_new_trace() {
+        use tracing_subscriber::layer::SubscriberExt;
+
+        alone_with(&[("OTEL_TRACES_SAMPLER", "traceidratio"), ("OTEL_TRACES_SAMPLER_ARG", "0.5")], async || {
+            let collector = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+            let url = format!("http://{}", collector.local_addr().unwrap());
+            let traces = tokio::task::spawn_blocking(move || Traces::start(&url)).await.unwrap().unwrap();
+            let _subscriber = tracing::subscriber::set_default(Registry::default().with(traces.layer()));
+            let spans = Vec::from_iter((0..100).map(|_| started(None, || tracing::debug_span!("request"))));
+            assert!(spans.iter().any(Span::is_none) && !spans.iter().all(Span::is_none));
+            assert!(spans.iter().all(|span| span.is_none() || sampled(span).is_some()));
+            // Dropping them would wait for the collector.
+            std::mem::forget((traces, spans));
+        });
+    }
+
+    #[test]
+    fn the_first_failed_export_in_a_row_is_logged_and_the_exporter_learns_when_to_retry() {
+        use axum::{extract::Path, http::StatusCode, routing::get};
+
+        alone(async || {
+            let respond = async |Path(status)| (StatusCode::from_u16(status).unwrap(), [("retry-after", "7")]);
+            let routes = axum::Router::new().route("/{status}", get(respond));
+            let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let url = format!("http://{}", listener.local_addr().unwrap());
+            tokio::spawn(axum::serve(listener, routes).into_future());
+            let export = move || {
+                let client = ReportingClient { client: http_client(&url).unwrap(), is_failing: AtomicBool::new(false) };
+                for (status, is_logged) in [(503, true), (429, false), (200, false), (503, true)] {
+                    let request = Request::get(format!("{url}/{status}")).body(Bytes::new()).unwrap();
+                    let response = futures::FutureExt::now_or_never(client.send_bytes(request)).unwrap().unwrap();
+                    assert!(response.status() == status && response.headers()["retry-after"] == "7");
+                    assert_eq!(logged().concat().contains("cannot send traces to the collector"), is_logged);
+                }
+            };
+            tokio::task::spawn_blocking(export).await.unwrap();
+            let metrics = crate::telemetry::metrics::metrics_handle().render();
+            assert!(metrics.contains("bazaar_trace_export_failures_total 3\n"), "{metrics}");
+        });
     }
 }

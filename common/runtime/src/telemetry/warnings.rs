@@ -79,3 +79,36 @@ pub fn all() -> Vec<String> {
 pub fn of(topic: Topic) -> Vec<String> {
     CURRENT.lock().iter().filter(|((other, _), _)| *other == topic).map(|(_, text)| text.clone()).collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        telemetry::metrics::metrics_handle,
+        testing::{alone, logged},
+    };
+
+    #[test]
+    fn a_warning_is_counted_by_topic_and_logged_when_more_than_its_numbers_changes() {
+        alone(async || {
+            crate::telemetry::begin(&[]);
+            let has_count = |topic, count| {
+                metrics_handle().render().contains(&format!("bazaar_warnings{{topic=\"{topic}\"}} {count}\n"))
+            };
+            set(Topic::Disk, "", Some("9 MB free".into()));
+            set(Topic::Disk, "", Some("8 MB free".into()));
+            set(Topic::File, "a", Some("a is empty".into()));
+            set(Topic::File, "a", Some("a is missing".into()));
+            set(Topic::File, "b", Some("b is missing".into()));
+            assert_eq!(logged(), ["WARN 9 MB free", "WARN a is empty", "WARN a is missing", "WARN b is missing"]);
+            assert_eq!(of(Topic::Disk), ["8 MB free"]);
+            assert!(has_count("disk", 1) && has_count("file", 2) && has_count("backup", 0));
+
+            set(Topic::File, "a", None);
+            set(Topic::File, "a", None);
+            assert_eq!(logged(), ["INFO resolved: a is missing"]);
+            assert_eq!(all(), ["8 MB free", "b is missing"]);
+            assert!(has_count("file", 1));
+        });
+    }
+}

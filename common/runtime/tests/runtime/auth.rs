@@ -6,9 +6,15 @@ use axum::http::{HeaderMap, HeaderValue, header};
 use bazaar_protocol::{ErrorKind, config::AuthConfig};
 use bazaar_runtime::{
     Auth,
-    security::auth::tokens::{self, Permission, Tokens},
+    security::auth::{
+        Sender,
+        tokens::{self, Permission, Tokens},
+    },
+    telemetry::warnings,
 };
 use tempfile::TempDir;
+
+use crate::testing::alone;
 
 const TRADER: &str = "of-the-trader";
 const READER: &str = "of-the-reader";
@@ -90,6 +96,9 @@ async fn anonymous_reads_permit_nothing_but_lookups() {
     assert_eq!(checked(&auth, &[], Permission::Read), Err(ErrorKind::Unauthenticated));
     assert_eq!(checked(&auth, &[], Permission::Trade), Err(ErrorKind::Unauthenticated));
     assert_eq!(checked(&Auth::default(), &[], Permission::Admin), Ok(None), "without [auth], no request needs a token");
+    let anonymous = auth.admit(&with(&[]), None).unwrap();
+    assert!(!anonymous.sees_all() && !Permission::ALL.into_iter().any(|wanted| anonymous.permits(wanted)));
+    assert!(matches!(Auth::default().admit(&with(&[]), None), Ok(Sender::Unrestricted)));
 }
 
 #[tokio::test]
@@ -163,4 +172,36 @@ fn invalid_files_are_rejected() {
         let error = format!("{:#}", Tokens::parse(&text).unwrap_err());
         assert!(error.contains(why), "{error}");
     }
+}
+
+#[tokio::test]
+async fn an_account_is_implied_only_by_a_bound_token_and_only_if_the_request_has_none() {
+    let dir = TempDir::new().unwrap();
+    let auth = auth(&dir, false);
+    fs::write(dir.path().join("tokens.toml"), content() + &entry("own", "bound", "\"trade\"", "account = 'alice'"))
+        .unwrap();
+    auth.reload();
+    let alice = Some(serde_json::from_value(serde_json::json!("alice")).unwrap());
+    for (token, named, expected) in
+        [("bound", &None, (true, &alice)), ("bound", &alice, (false, &alice)), (TRADER, &None, (false, &None))]
+    {
+        let sender = auth.check(&with(&[&format!("Bearer {token}")]), Permission::Trade).unwrap();
+        let mut account = named.clone();
+        assert_eq!((sender.imply_account(&mut account).unwrap(), &account), expected, "{token}");
+    }
+}
+
+#[test]
+fn an_expiring_token_and_a_skipped_entry_are_warnings_until_the_file_is_corrected() {
+    alone(async || {
+        let text = entry("till", TRADER, "\"trade\"", &format!("expires = {}", tokens::date_in(3)));
+        fs::write("tokens.toml", text + "[[token]]\nname = 1\n").unwrap();
+        let auth = Auth::load(Some(&AuthConfig { tokens: "tokens.toml".into(), anonymous_reads: false })).unwrap();
+        let [expiry, skipped] = &warnings::all()[..] else { panic!("{:?}", warnings::all()) };
+        assert!(expiry.starts_with("the token till expires on"), "{expiry}");
+        assert!(skipped.starts_with("tokens.toml was loaded without 1 of its entries"), "{skipped}");
+        fs::write("tokens.toml", entry("till", TRADER, "\"trade\"", "")).unwrap();
+        auth.reload();
+        assert_eq!(warnings::all(), [""; 0]);
+    });
 }

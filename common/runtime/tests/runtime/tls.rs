@@ -22,13 +22,13 @@ use tokio_util::{either::Either, sync::CancellationToken};
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A CA and a directory with its certificates.
-struct Directory {
+pub(crate) struct Directory {
     dir: TempDir,
     issuer: Issuer<'static, KeyPair>,
 }
 
 impl Directory {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let dir = TempDir::new().unwrap();
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::new([]).unwrap();
@@ -37,12 +37,12 @@ impl Directory {
         Self { dir, issuer: Issuer::new(params, key) }
     }
 
-    fn file(&self, name: &str) -> String {
+    pub(crate) fn file(&self, name: &str) -> String {
         self.dir.path().join(name).to_string_lossy().into_owned()
     }
 
     /// Creates a certificate for these names. Returns the certificate and key files.
-    fn sign(&self, file: &str, names: &[&str]) -> (String, String) {
+    pub(crate) fn sign(&self, file: &str, names: &[&str]) -> (String, String) {
         self.sign_until(3_000, file, names)
     }
 
@@ -51,22 +51,33 @@ impl Directory {
     }
 
     fn sign_between(&self, years: [i32; 2], file: &str, names: &[&str]) -> (String, String) {
+        self.sign_with(file, names, |params| {
+            [params.not_before, params.not_after] = years.map(|year| rcgen::date_time_ymd(year, 1, 1));
+        })
+    }
+
+    pub(crate) fn sign_with(
+        &self,
+        file: &str,
+        names: &[&str],
+        change: impl FnOnce(&mut CertificateParams),
+    ) -> (String, String) {
         let key = KeyPair::generate().unwrap();
         let mut params =
             CertificateParams::new(names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>()).unwrap();
-        [params.not_before, params.not_after] = years.map(|year| rcgen::date_time_ymd(year, 1, 1));
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+        change(&mut params);
         let pair = (self.file(&format!("{file}.pem")), self.file(&format!("{file}.key")));
         fs::write(&pair.0, params.signed_by(&key, &self.issuer).unwrap().pem()).unwrap();
         fs::write(&pair.1, key.serialize_pem()).unwrap();
         pair
     }
 
-    fn sign_catalog(&self) {
+    pub(crate) fn sign_catalog(&self) {
         self.sign("catalog", &["catalog.bazaar.internal", "127.0.0.1"]);
     }
 
-    fn config(&self) -> TlsConfig {
+    pub(crate) fn config(&self) -> TlsConfig {
         TlsConfig {
             ca: self.file("ca.pem"),
             certificate: self.file("{process}.pem"),
@@ -76,19 +87,19 @@ impl Directory {
         }
     }
 
-    fn connector(&self, pair: Option<(String, String)>) -> Connector {
+    pub(crate) fn connector(&self, pair: Option<(String, String)>) -> Connector {
         Connector::load(self.file("ca.pem"), pair).unwrap()
     }
 }
 
 /// A catalog's internal listener, with a replica-only path.
-struct Served {
+pub(crate) struct Served {
     tls: Tls,
-    address: String,
+    pub(crate) address: String,
     _stop: tokio_util::sync::DropGuard,
 }
 
-async fn served(directory: &Directory) -> Served {
+pub(crate) async fn served(directory: &Directory) -> Served {
     served_with(directory, HttpLimits::default()).await
 }
 
@@ -105,7 +116,11 @@ async fn served_with(directory: &Directory, limits: HttpLimits) -> Served {
     Served { tls, address, _stop: stop.drop_guard() }
 }
 
-async fn get_path(connector: &Connector, served: &Served, path: &str) -> Result<(u16, String), reqwest::Error> {
+pub(crate) async fn get_path(
+    connector: &Connector,
+    served: &Served,
+    path: &str,
+) -> Result<(u16, String), reqwest::Error> {
     let caller = connector.caller();
     let response = caller.http().get(caller.url(&served.address, path)).timeout(TIMEOUT).send().await?;
     Ok((response.status().as_u16(), response.text().await?))
@@ -382,6 +397,13 @@ async fn errors_name_the_wrong_file() {
     fs::write(directory.file("ca.pem"), "").unwrap();
     directory.sign_catalog();
     assert!(refused(Identity::Catalog).contains("no certificate in"));
+    let file = directory.file("catalog.pem");
+    fs::write(&file, "").unwrap();
+    assert_eq!(refused(Identity::Catalog), format!("no certificate in {file}"));
+    fs::write(&file, "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n").unwrap();
+    assert!(refused(Identity::Catalog).starts_with(&format!("invalid certificate in {file}")));
+    directory.sign_between([1_960, 1_969], "catalog", &["catalog.bazaar.internal"]);
+    assert_eq!(refused(Identity::Catalog).split(": ").nth(1), Some("it expired before 1970"));
 }
 
 /// By default, rustls prefers P-384, which takes several times as long.

@@ -328,4 +328,27 @@ mod tests {
         let mistakes: Vec<_> = mistakes.iter().map(ToString::to_string).collect();
         assert_eq!(mistakes, [format!("more than {TOKENS_MAX} tokens")]);
     }
+
+    #[test]
+    fn the_warning_names_the_first_client_that_loses_access_within_two_weeks() {
+        let day = today();
+        let ending = |name: &str, days| entry(name, &format!("{name}{days}"), &format!("expires = {}", date_in(days)));
+        let expires = |name, days, others| {
+            Some(format!("the token {name} expires on {}{others}; add a new one with the same name", date_in(days)))
+        };
+        let nobody = Some("no token is valid, so nobody can trade; add one to the tokens file".to_owned());
+        for (text, expected) in [
+            (ending("a", 14), expires("a", 14, "")),
+            (ending("a", 15), None),
+            (ending("a", 5) + &ending("b", 3) + &ending("c", 4), expires("b", 3, ", and 2 more soon after")),
+            ((2..12).map(|days| ending("a", days)).collect(), expires("a", 11, "")),
+            (ending("a", 0) + &ending("b", 90), None),
+            (ending("a", 3) + "account = 'alice'", None),
+            (ending("a", 0), nobody.clone()),
+            (String::new(), nobody),
+        ] {
+            let found = Tokens::parse(&text).unwrap().expiry_warning();
+            assert!(found == expected || today() != day, "{text}: {found:?}");
+        }
+    }
 }
