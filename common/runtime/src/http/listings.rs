@@ -116,20 +116,24 @@ fn request_key(headers: &HeaderMap, in_body: Option<IdempotencyKey>) -> Result<I
 #[cfg(test)]
 mod tests {
     use bazaar_protocol::{ClusterId, CommitStatus, ErrorKind};
-    use bazaar_shop::order::Decision;
+    use bazaar_shop::{
+        Rejection,
+        order::{Decision, Outcome},
+    };
     use serde_json::{Value, json};
 
     use super::*;
 
-    struct Unreached;
+    /// Decides every change in this way. With `None`, no change may reach it.
+    struct Deciding(Option<Decision>);
 
-    impl Leader for Unreached {
+    impl Leader for Deciding {
         async fn cluster(&self) -> Result<ClusterId, ApiError> {
-            panic!("the change was accepted")
+            Ok("a".parse().unwrap())
         }
 
         async fn submit(&self, _: &[Listing]) -> Result<Vec<Decision>, ApiError> {
-            panic!("the change was accepted")
+            Ok(vec![self.0.clone().expect("the change is rejected earlier")])
         }
     }
 
@@ -143,7 +147,7 @@ mod tests {
             let mut headers = HeaderMap::from_iter([(header::IF_MATCH, HeaderValue::from_static("\"1\""))]);
             headers.extend(key.map(|key| (HeaderName::from_static(names::IDEMPOTENCY_KEY), key.parse().unwrap())));
             let body = Ok(Json(serde_json::from_value(removal()).unwrap()));
-            let ApiFailure(error) = change(&Unreached, &Sender::Unrestricted, headers, body).await.unwrap_err();
+            let ApiFailure(error) = change(&Deciding(None), &Sender::Unrestricted, headers, body).await.unwrap_err();
             assert_eq!((error.kind, error.outcome), (ErrorKind::InvalidRequest, Some(outcome)));
             assert!(error.message.starts_with("a stock change cannot have If-Match"), "{error}");
         }
@@ -158,8 +162,23 @@ mod tests {
         ] {
             let body = json!({"changes": vec![removal(); count]}).to_string();
             let request = Request::post("/").header(header, "\"1\"").body(body.into()).unwrap();
-            let ApiFailure(error) = change_all(&Unreached, &Sender::Unrestricted, request).await.unwrap_err();
+            let ApiFailure(error) = change_all(&Deciding(None), &Sender::Unrestricted, request).await.unwrap_err();
             assert!(error.kind == ErrorKind::InvalidRequest && error.message.starts_with(reason), "{error}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_response_has_the_key_of_its_change_and_says_whether_it_is_a_replay() {
+        let outcome = || Outcome::Rejected(Rejection::StockNotFound);
+        for (decision, replayed) in [(Decision::Fresh(outcome()), None), (Decision::Replayed(outcome()), Some("true"))]
+        {
+            let headers =
+                HeaderMap::from_iter([(HeaderName::from_static(names::IDEMPOTENCY_KEY), "a".parse().unwrap())]);
+            let body = Ok(Json(serde_json::from_value(removal()).unwrap()));
+            let response = change(&Deciding(Some(decision)), &Sender::Unrestricted, headers, body).await.unwrap();
+            let header = |name| response.headers().get(name).map(|value| value.to_str().unwrap());
+            assert_eq!(response.status(), 404);
+            assert_eq!([names::IDEMPOTENCY_KEY, names::IDEMPOTENCY_REPLAYED].map(header), [Some("a"), replayed]);
         }
     }
 }

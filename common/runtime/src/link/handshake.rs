@@ -158,7 +158,10 @@ pub(super) async fn upgrade(
 #[cfg(test)]
 mod tests {
     use bazaar_protocol::internal::ClientHello;
-    use tokio::{io::AsyncWriteExt, net::TcpListener};
+    use tokio::{
+        io::{AsyncReadExt, AsyncWriteExt},
+        net::{TcpListener, TcpStream},
+    };
 
     use super::*;
     use crate::security::tls::Connector;
@@ -168,6 +171,17 @@ mod tests {
     fn hello() -> Hello<ClientHello> {
         let details = ClientHello { wants_status: true };
         Hello { from: Identity::Frontend, to: OWN, cluster: None, binary_version: 2, details }
+    }
+
+    /// Accepts a connection, reads its request, and sends `response`.
+    async fn respond(listener: &TcpListener, response: &str) -> BufReader<TcpStream> {
+        let mut stream = BufReader::new(listener.accept().await.unwrap().0);
+        let mut head = String::new();
+        while !head.ends_with("\r\n\r\n") {
+            assert_ne!(stream.read_line(&mut head).await.unwrap(), 0);
+        }
+        stream.write_all(response.as_bytes()).await.unwrap();
+        stream
     }
 
     /// The error for a valid request after this change.
@@ -224,16 +238,30 @@ mod tests {
             ("", "connection closed before message completed"),
         ] {
             let mut connection = Connection::open(&Connector::default(), &address, "").await.unwrap();
-            let respond = async {
-                let mut stream = BufReader::new(listener.accept().await.unwrap().0);
-                let mut head = String::new();
-                while !head.ends_with("\r\n\r\n") {
-                    assert_ne!(stream.read_line(&mut head).await.unwrap(), 0);
-                }
-                stream.write_all(response.as_bytes()).await.unwrap();
-            };
+            let respond = async { drop(respond(&listener, response).await) };
             let (upgraded, ()) = tokio::join!(upgrade(&mut connection, hello().request(&address)), respond);
             assert_eq!(upgraded.err(), Some(CallError::Broken(reason.into())));
         }
+    }
+
+    #[tokio::test]
+    async fn the_dialer_gets_its_connection_only_with_the_first_frame() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let mut connection = Connection::open(&Connector::default(), &address, "").await.unwrap();
+        let mut upgrading = std::pin::pin!(upgrade(&mut connection, hello().request(&address)));
+        let response = "HTTP/1.1 101 Switching\r\nconnection: upgrade\r\nupgrade: a\r\nx-cluster-id: a\r\n\r\n";
+        let respond = async {
+            let stream = respond(&listener, response).await;
+            tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+            stream
+        };
+        let mut stream = tokio::select! {
+            _ = &mut upgrading => panic!("no frame was sent"),
+            stream = respond => stream,
+        };
+        stream.write_u8(7).await.unwrap();
+        let (mut upgraded, cluster) = upgrading.await.unwrap();
+        assert_eq!((upgraded.read_u8().await.unwrap(), &*cluster), (7, "a"));
     }
 }

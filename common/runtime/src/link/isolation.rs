@@ -104,6 +104,9 @@ impl Cut {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
+    use bazaar_protocol::internal::ClientHello;
     use futures::{FutureExt, poll};
     use signal_hook::{
         consts::{SIGUSR1, SIGUSR2},
@@ -112,7 +115,11 @@ mod tests {
     use tokio::sync::oneshot;
 
     use super::*;
-    use crate::testing::{alone, wait_until};
+    use crate::{
+        link::{Dialer, tests::replica},
+        security::tls::Connector,
+        testing::{alone, wait_until},
+    };
 
     #[test]
     fn between_the_two_signals_only_the_links_between_replicas_stall() {
@@ -129,6 +136,10 @@ mod tests {
             assert_eq!(cut(Identity::Replica(2)).healed().now_or_never(), None);
             assert!(poll!(&mut transfer).is_pending());
             assert_eq!(cut(Identity::Frontend).suspending(async { 7 }).now_or_never(), Some(7));
+            let (address, accepted) = replica(1, "a").await;
+            let mut dialer = Dialer::new(Connector::default(), Identity::Replica(2), Identity::Replica(1), address);
+            let dialing = dialer.dial(ClientHello { wants_status: false }, None);
+            assert!(tokio::time::timeout(Duration::from_millis(20), dialing).await.is_err() && accepted.is_empty());
 
             raise(SIGUSR2).unwrap();
             assert_eq!(transfer.await, Ok("late"));

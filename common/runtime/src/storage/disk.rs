@@ -282,4 +282,16 @@ mod tests {
             assert_eq!((disk.check(0), reserve(&disk).ino()), (Room::Enough, first));
         });
     }
+
+    #[test]
+    #[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "needs /proc")]
+    fn only_what_a_file_system_reports_limits_it() {
+        let without_size = Path::new("/proc");
+        assert_eq!(Disk::new(without_size).check(0), Room::Enough);
+        require_room(without_size, u64::MAX, 0).unwrap();
+        require_space(without_size, u64::MAX).unwrap();
+        let directory = std::env::temp_dir();
+        let counts_inodes = rustix::fs::statvfs(&directory).unwrap().f_files > 0;
+        assert_eq!(Space::of(&directory).unwrap().free_inodes < u64::MAX, counts_inodes);
+    }
 }

@@ -251,7 +251,7 @@ metric_table! {
 
 #[cfg(test)]
 mod tests {
-    use super::{DATA, MetricKind, PROCESS, SERVICE};
+    use super::{DATA, Metric, MetricKind, PROCESS, SERVICE};
 
     #[test]
     fn the_name_ends_with_the_unit() {
@@ -275,5 +275,18 @@ mod tests {
         names.sort_unstable();
         names.dedup();
         assert_eq!(names.len(), count);
+    }
+
+    #[test]
+    fn a_histogram_that_is_used_before_the_start_keeps_its_values_in_the_buckets_of_its_unit() {
+        static WAIT: Metric = Metric::new(MetricKind::Histogram, "wait_seconds", &[], "");
+        static SIZE: Metric = Metric::new(MetricKind::Histogram, "size", &[], "");
+        crate::testing::alone(async || {
+            WAIT.histogram().record(0.002);
+            SIZE.histogram().record(3.0);
+            let text = super::metrics_handle().render();
+            assert!(text.contains("{le=\"0.001\"} 0\nwait_seconds_bucket{le=\"0.0025\"} 1\n"), "{text}");
+            assert!(text.contains("{le=\"2\"} 0\nsize_bucket{le=\"4\"} 1\n"), "{text}");
+        });
     }
 }

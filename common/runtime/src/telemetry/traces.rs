@@ -500,6 +500,7 @@ mod tests {
         use axum::{extract::Path, http::StatusCode, routing::get};
 
         alone(async || {
+            assert_eq!(export_timeout(), Some(Duration::from_secs(10)));
             let respond = async |Path(status)| (StatusCode::from_u16(status).unwrap(), [("retry-after", "7")]);
             let routes = axum::Router::new().route("/{status}", get(respond));
             let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();

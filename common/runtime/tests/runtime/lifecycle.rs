@@ -13,9 +13,13 @@ use std::{
 };
 
 use anyhow::{Result, bail};
-use bazaar_protocol::{Address, config::ClusterConfig};
+use bazaar_protocol::{
+    Address,
+    config::{AuthConfig, ClusterConfig},
+};
 use bazaar_runtime::{
-    CommonArgs, Shown,
+    Auth, CommonArgs, Shown,
+    backup::overdue,
     process::{
         open_files, output,
         start::{LABEL_VARIABLE, Replaced, main_with, restart_note, restart_now},
@@ -237,6 +241,23 @@ fn a_server_exits_when_the_path_of_its_data_directory_leads_elsewhere() {
         assert!(code == 1 && log.contains(&end), "{code}: {log}");
     }
     assert_eq!(run_server(&[("CASE", "has an unclear error")]).0, 0);
+}
+
+#[test]
+fn the_periodic_tasks_of_an_idle_server_sleep_between_their_turns() {
+    define_server(async |_| {
+        let data = anchor::enter(Path::new("data"))?;
+        fs::write("tokens.toml", "")?;
+        let _auth = Auth::load(Some(&AuthConfig { tokens: "tokens.toml".into(), anonymous_reads: false }))?;
+        let start = std::time::Instant::now();
+        let _ = tokio::time::timeout(Duration::from_millis(100), overdue::watch(&data)).await;
+        // A slow machine makes this take longer, but cannot add wake-ups beyond those of the timers.
+        let wakeups = Handle::current().metrics().worker_park_count(0);
+        anyhow::ensure!(u128::from(wakeups) < 30 + start.elapsed().as_millis() / 20, "{wakeups} wake-ups");
+        Ok(())
+    });
+    let (code, log) = run_server(&[]);
+    assert_eq!(code, 0, "{log}");
 }
 
 #[test]

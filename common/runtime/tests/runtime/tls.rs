@@ -3,9 +3,10 @@
 use std::{fs, time::Duration};
 
 use axum::{Router, routing::get};
-use bazaar_protocol::{CommitStatus, config::TlsConfig};
+use bazaar_protocol::{CommitStatus, config::TlsConfig, internal::ClientHello};
 use bazaar_runtime::{
     CallError, HttpLimits, JsonResponse, Tls,
+    link::Dialer,
     security::tls::{Connector, Identity},
     serve,
 };
@@ -189,6 +190,9 @@ async fn clients_without_a_certificate_of_the_ca_are_rejected() {
         let error = caller.get_json::<()>(&caller.url(&served.address, "/look"), TIMEOUT).await.unwrap_err();
         let of_http_client = CallError::from(get_path(&connector, &served, "/look").await.unwrap_err());
         assert_eq!(format!("{error:?}"), format!("{of_http_client:?}"));
+        let mut dialer = Dialer::new(connector, Identity::Replica(1), Identity::Catalog, served.address.clone());
+        let of_link = dialer.dial(ClientHello { wants_status: false }, None).await.err().unwrap();
+        assert_eq!(format!("{error:?}"), format!("{of_link:?}"));
         errors.push(error);
     }
     // Both CAs have the same name, so the other CA's certificate appears to have an invalid signature.

@@ -252,3 +252,46 @@ fn without_resumption(
     config.send_tls13_tickets = 0;
     Arc::new(config)
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use rustls::{HandshakeKind, version::TLS12};
+
+    use super::*;
+
+    /// Our own clients use TLS 1.3, which resumes in another way.
+    #[test]
+    fn no_session_of_tls_1_2_is_resumed() {
+        crate::testing::alone(async || {
+            let name = Identity::Frontend.dns_name();
+            let pair = rcgen::generate_simple_self_signed([name.clone()]).unwrap();
+            let [certificate, key] =
+                [("pem", pair.cert.pem()), ("key", pair.signing_key.serialize_pem())].map(|(file, text)| {
+                    std::fs::write(file, text).unwrap();
+                    file.to_owned()
+                });
+            let files =
+                TlsConfig { ca: certificate.clone(), certificate, key, public_certificate: None, public_key: None };
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let address = listener.local_addr().unwrap();
+            let listener = Tls::load(Some(&files), Identity::Frontend).unwrap().public(listener);
+            let acceptor = listener.acceptor().unwrap();
+
+            let mut roots = RootCertStore::empty();
+            roots.add(pair.cert.der().clone()).unwrap();
+            let client = ClientConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS12]).unwrap();
+            let client = Arc::new(client.with_root_certificates(roots).with_no_client_auth());
+            for _ in 0..2 {
+                let stream = TcpStream::connect(address).await.unwrap();
+                let connector = tokio_rustls::TlsConnector::from(Arc::clone(&client));
+                let (connected, _accepted) = tokio::join!(
+                    connector.connect(name.clone().try_into().unwrap(), stream),
+                    acceptor.accept(listener.accept().await.unwrap().0, Duration::from_secs(60)),
+                );
+                assert_eq!(connected.unwrap().get_ref().1.handshake_kind(), Some(HandshakeKind::Full));
+            }
+        });
+    }
+}
