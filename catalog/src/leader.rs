@@ -97,3 +97,89 @@ fn unknown() -> ApiError {
     ApiError::new(ErrorKind::OutcomeUnknown, "outcome unknown; retry with the same idempotency key")
         .with_outcome(CommitStatus::Unknown)
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    };
+
+    use axum::{Router, extract::Request, routing::get};
+    use bazaar_protocol::{
+        ReplicaId,
+        api::{Role, ServiceAddress},
+        config::ClusterConfig,
+        internal::{ClientHello, Protocol, StatusReport},
+    };
+    use bazaar_runtime::{
+        HttpLimits,
+        link::Hello,
+        security::tls::{Connector, Identity},
+    };
+    use bazaar_shop::{ListingChange, codec::Extensible};
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    /// Replica 1 leads until it gets a change, to which it never responds. Replica 2 then leads the next term.
+    fn serve_replica(id: ReplicaId, listener: TcpListener, voters: Vec<ServiceAddress>, is_replaced: Arc<AtomicBool>) {
+        let accept = move |request: Request| async move {
+            let cluster = "c1".parse().unwrap();
+            let hello = Hello::<ClientHello>::of(&request, Identity::Replica(id), &cluster).unwrap();
+            let (response, mut link) = hello.accept(&cluster);
+            tokio::spawn(async move {
+                while let Some((message, _)) = link.receive().await {
+                    let leader = if id == 2 && is_replaced.load(Ordering::SeqCst) { 2 } else { 1 };
+                    let report = StatusReport {
+                        role: if id == leader { Role::Leader } else { Role::Follower },
+                        leader: Some(leader),
+                        term: leader,
+                        ready: true,
+                        is_stalled: false,
+                        no_space: false,
+                        quorum_ack_age_ms: Some(0),
+                        cluster_version: bazaar_shop::version::NEWEST,
+                        voters: voters.clone(),
+                    };
+                    match message {
+                        ToReplica::Submit(..) if id == 1 => is_replaced.store(true, Ordering::SeqCst),
+                        ToReplica::Submit(_, to) => {
+                            link.reply(to, &Ok(Submitted { log_index: 7, decisions: Vec::new() }))
+                        }
+                        _ => link.send(&Extensible(report), None),
+                    }
+                }
+            });
+            response
+        };
+        let routes = Router::new().route(ClientHello::PATH, get(accept));
+        tokio::spawn(bazaar_runtime::serve(listener, routes, HttpLimits::default(), CancellationToken::new()));
+    }
+
+    #[tokio::test]
+    async fn a_change_is_not_applied_before_there_is_a_leader_and_follows_one_that_replaces_a_silent_one() {
+        let bind = async || TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let listeners = [(1, bind().await), (2, bind().await)];
+        let address =
+            |(id, it): &(_, TcpListener)| ServiceAddress { id: *id, service: it.local_addr().unwrap().to_string() };
+        let voters = Vec::from_iter(listeners.iter().map(address));
+        let section = |ServiceAddress { id, service }: &ServiceAddress| {
+            format!("[[replica]]\nid = {id}\nservice = '{service}'\npeers = '127.0.0.1:0'\nadmin = '127.0.0.1:0'\n")
+        };
+        let config = ClusterConfig::parse(&String::from_iter(voters.iter().map(section))).unwrap();
+        let is_replaced = Arc::new(AtomicBool::new(false));
+        for (id, listener) in listeners {
+            serve_replica(id, listener, voters.clone(), Arc::clone(&is_replaced));
+        }
+        let replicas = Replicas::new(&config, Connector::default(), None, None);
+        let change = [Listing::new("k".parse().unwrap(), "A".parse().unwrap(), ListingChange::Remove)];
+        let [running, stopped] = [(); 2].map(|()| CancellationToken::new());
+        stopped.cancel();
+        assert_eq!(submit(&replicas, &change, &stopped).await, Err(no_leader()));
+        tokio::select! {
+            submitted = submit(&replicas, &change, &running) => assert_eq!(submitted.unwrap().log_index, 7),
+            _ = replicas.run() => panic!("the cluster was replaced"),
+        }
+    }
+}

@@ -115,3 +115,23 @@ async fn keep_flushing(
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use bazaar_test_support::wait::WAIT_MAX;
+
+    use super::*;
+    use crate::mirror::StockUpdate;
+
+    #[tokio::test]
+    async fn a_failed_flush_stops_the_catalog() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = Arc::new(RocksStore::read_only(directory.path()));
+        store.write(&"c1".parse().unwrap(), &Change { through: 1, update: StockUpdate::Changed(Vec::new()) }).unwrap();
+        let (fatal, mut failure) = mpsc::channel(1);
+        let flushing = keep_flushing(store, directory.path().to_owned(), fatal, CancellationToken::new());
+        tokio::time::timeout(WAIT_MAX, flushing).await.unwrap();
+        let error = failure.try_recv().unwrap().to_string();
+        assert!(error.starts_with("cannot write the catalog's data"), "{error}");
+    }
+}

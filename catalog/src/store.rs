@@ -224,11 +224,41 @@ mod tests {
         Change { through, update }
     }
 
+    impl RocksStore {
+        /// A store whose writes fail.
+        pub(crate) fn read_only(path: &Path) -> Self {
+            let (mut store, _) = Self::open(path).unwrap();
+            store.db = DB::open_cf_for_read_only(&Options::default(), path, [STOCKS, META], false).unwrap();
+            store
+        }
+    }
+
     #[test]
     fn a_new_copy_is_empty_and_belongs_to_no_cluster() {
         let directory = tempfile::tempdir().unwrap();
         let (_store, copy) = RocksStore::open(directory.path()).unwrap();
         assert_eq!(copy, None);
+    }
+
+    #[test]
+    fn the_database_runs_with_our_limits_and_table_format() {
+        let directory = tempfile::tempdir().unwrap();
+        drop(RocksStore::open(directory.path()).unwrap());
+        let log = std::fs::read_to_string(directory.path().join("LOG")).unwrap();
+        let log = log.split_whitespace().collect::<Vec<_>>().join(" ");
+        for setting in [
+            format!("max_open_files: {}", open_files::percent(12).min(OPEN_FILES_MAX)),
+            "max_file_opening_threads: 1".to_owned(),
+            format!("keep_log_file_num: {INFO_LOGS_KEPT}"),
+            format!("max_log_file_size: {INFO_LOG_BYTES_MAX}"),
+            format!("max_total_wal_size: {}", 2 * WRITE_BUFFER_BYTES),
+            format!("write_buffer_size: {WRITE_BUFFER_BYTES}"),
+            "compression: LZ4".to_owned(),
+            format!("format_version: {TABLE_FORMAT}"),
+            format!("capacity : {BLOCK_CACHE_BYTES}"),
+        ] {
+            assert!(log.contains(&format!("{setting} ")), "{setting}");
+        }
     }
 
     #[test]

@@ -109,7 +109,9 @@ async fn invalid_requests_get_an_error() {
     expect_error(posted, 405, "method_not_allowed", "method not allowed").await;
 
     let gap = PublishBatch { previous: 50, through: 51, changes: Vec::new() };
+    let gaps = catalog.metric("bazaar_catalog_publish_gaps_total").await;
     let reply = cluster.leader.send(&gap).await.unwrap();
+    assert!(catalog.metric("bazaar_catalog_publish_gaps_total").await > gaps);
     assert_eq!((reply.applied, reply.needs_inventory), (1, false));
     let backwards = PublishBatch { through: 49, ..gap };
     assert_eq!(cluster.leader.send(&backwards).await, None);
@@ -153,6 +155,15 @@ async fn a_trade_is_exposed_only_after_the_frontend_has_acknowledged() {
     let Some((CatalogToFrontend::Refill(stocks), _)) = link.receive().await else { panic!("no refill") };
     assert_eq!(stocks[0].on_hand, 70);
     assert_eq!(quantity(&catalog, "/stocks/GameStart?consistency=stale").await, 70);
+    for name in ["ack_wait_seconds_count", "exposure_seconds_count", "applied_items_total"] {
+        assert!(catalog.metric(&format!("bazaar_catalog_{name}")).await > 0.0, "{name}");
+    }
+    // A scrape shows the gauges of whichever catalog in this process was scraped last.
+    let shows_stocks = || async { (catalog.metric("bazaar_catalog_stocks").await > 0.0).then_some(()) };
+    eventually("a scrape updates the gauges", shows_stocks).await;
+    // No trade and no shutdown is needed for the copy to reach the disk.
+    let is_written = || async { (catalog.metric("bazaar_catalog_write_seconds_count").await > 0.0).then_some(()) };
+    eventually("the changes are flushed", is_written).await;
     catalog.stop().await;
 }
 
@@ -230,6 +241,12 @@ async fn without_a_lease_only_lookups_that_accept_stale_responses_succeed() {
     for path in ["/stocks", "/stocks?limit=1", "/stocks/nope", "/query?stock_name=GameStart", "/readyz"] {
         expect_error(catalog.get(path).await, 503, "no_leader", no_lease).await;
     }
+    let refusals = catalog.metric("bazaar_catalog_refused_lookups_total").await;
+    let mut link = catalog.connect().await;
+    link.send(&FrontendToCatalog::Fetch(vec![Fetch { name: "BoarCo".parse().unwrap(), for_cache: false }]), None);
+    let Some((CatalogToFrontend::Fetched(readings), _)) = link.receive().await else { panic!("no stocks") };
+    assert_eq!(readings[0].serving, Serving::NoLease);
+    assert!(catalog.metric("bazaar_catalog_refused_lookups_total").await > refusals);
     let stale = catalog.get("/stocks/GameStart?consistency=stale").await;
     assert_eq!(header(&stale, "x-consistency"), "stale");
     expect_error(catalog.get("/stocks/nope?consistency=stale").await, 404, "stock_not_found", "stock not found").await;
@@ -370,6 +387,8 @@ async fn a_refused_change_has_an_unknown_outcome_if_any_earlier_attempt_may_have
 #[tokio::test]
 async fn a_change_that_needs_a_newer_cluster_version_is_not_sent_to_the_leader() {
     let cluster = Cluster::start().await;
+    // This version is just enough for the initial stocks.
+    *cluster.leader.cluster_version.lock() = 1;
     let directory = tempfile::tempdir().unwrap();
     let catalog = cluster.catalog(directory.path()).await;
     catalog.until_listed().await;
@@ -379,6 +398,18 @@ async fn a_change_that_needs_a_newer_cluster_version_is_not_sent_to_the_leader()
     let refused = eventually("a change is refused", || async { Some(restock().await).filter(|it| it.status() != 200) });
     let error = expect_error(refused.await, 503, "upgrading", &ApiError::upgrading().message).await;
     assert_eq!(error["outcome"], "not_applied", "{error}");
+    catalog.stop().await;
+}
+
+#[tokio::test]
+async fn a_frontend_that_is_too_old_for_the_cluster_version_gets_no_link() {
+    let cluster = Cluster::start().await;
+    *cluster.leader.cluster_version.lock() = bazaar_shop::version::NEWEST + 1;
+    let directory = tempfile::tempdir().unwrap();
+    let catalog = cluster.catalog(directory.path()).await;
+    catalog.until_listed().await;
+    let refusal = catalog.dial(9, "127.0.0.1:8080").await.err().expect("no link");
+    assert!(refusal.contains(bazaar_protocol::api::RELEASE_TOO_OLD), "{refusal}");
     catalog.stop().await;
 }
 

@@ -1,5 +1,6 @@
 //! Tests an in-process catalog with a fake leader and fake frontends.
 
+mod check;
 mod description;
 mod http;
 mod limits;

@@ -259,6 +259,13 @@ impl RunningCatalog {
         openapi::send(Caller::new().http().get(format!("{}{path}", self.url))).await.unwrap()
     }
 
+    /// The value of a metric without labels. All catalogs of this process share it, so check only that it grows.
+    pub(crate) async fn metric(&self, name: &str) -> f64 {
+        let response = Caller::new().http().get(format!("{}/metrics", self.url)).send().await.unwrap();
+        let text = response.text().await.unwrap();
+        text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok()).unwrap_or_default()
+    }
+
     pub(crate) async fn post_json(&self, path: &str, body: &str) -> reqwest::Response {
         let request = Caller::new().http().post(format!("{}{path}", self.url));
         openapi::send(request.header("content-type", "application/json").body(body.to_owned())).await.unwrap()
@@ -273,10 +280,19 @@ impl RunningCatalog {
         incarnation: u64,
         public: &str,
     ) -> Link<FrontendToCatalog, CatalogToFrontend> {
+        self.dial(incarnation, public).await.unwrap()
+    }
+
+    /// Opens a frontend's link, or returns why the catalog refuses it.
+    pub(crate) async fn dial(
+        &self,
+        incarnation: u64,
+        public: &str,
+    ) -> Result<Link<FrontendToCatalog, CatalogToFrontend>, String> {
         let address = self.url.replace("http://", "");
         let mut dialer = Dialer::new(Connector::default(), Identity::Frontend, Identity::Catalog, address);
         let hello = CacheHello { incarnation, public: public.parse().unwrap() };
-        dialer.dial(hello, None).await.unwrap()
+        dialer.dial(hello, None).await.map_err(|error| error.to_string())
     }
 
     /// Waits for the catalog to exit and returns the reason.

@@ -137,3 +137,25 @@ fn a_discarded_copy_takes_the_announcements_and_the_terms_of_its_log_with_it() {
     mirror.announce(Announcement { entry: earlier, stocks: vec![name("A")] });
     assert_eq!(confirmed(&mut mirror, at(2_000 + SILENT_UNTIL_MS)), [earlier]);
 }
+
+#[test]
+fn an_announcement_is_confirmed_once_and_a_repeated_or_older_one_is_ignored() {
+    let mut mirror = leased_mirror();
+    let cache = frontend(&mut mirror, &["B"]);
+    announce(&mut mirror, 12, "A");
+    assert_eq!(confirmed(&mut mirror, NOW), [entry(12)]);
+    for entry in [entry(12), entry(11), LogPosition { term: 4, index: 13 }] {
+        assert_eq!(mirror.announce(Announcement { entry, stocks: vec![name("B")] }), []);
+        assert_eq!(confirmed(&mut mirror, NOW), []);
+    }
+    assert!(fetch(&mut mirror, cache, "B").cacheable);
+}
+
+#[test]
+fn a_frontend_holds_up_a_confirmation_only_until_its_lease_ends() {
+    let mut mirror = leased_mirror();
+    frontend(&mut mirror, &["A"]);
+    announce(&mut mirror, 11, "A");
+    assert_eq!(confirmed(&mut mirror, at(3_099)), []);
+    assert_eq!(confirmed(&mut mirror, at(3_100)), [entry(11)]);
+}

@@ -28,6 +28,7 @@ fn a_batch_that_continues_the_copy_moves_it_to_its_end() {
     let changes = [change("A", Some(1), 500), change("C", None, 2)];
     let expected = changed(14, changes.map(|change| change.stock).to_vec());
     assert_eq!(mirror().check_batch(&batch(10, 14, &changes)), Ok(BatchVerdict::Apply(expected)));
+    assert_eq!(mirror().check_batch(&batch(10, 10, &[])), Ok(BatchVerdict::Apply(changed(10, Vec::new()))));
 }
 
 #[test]
@@ -57,12 +58,14 @@ fn a_change_that_does_not_continue_the_version_needs_the_inventory() {
 #[test]
 fn impossible_numbers_never_enter_the_copy() {
     let possible = Stock { max_quantity: Some(100), ..stock("A", 100, 2) };
-    assert_eq!(mirror().accepts_inventory(&inventory(11, vec![possible])), Ok(true));
+    let most = STOCK_QUANTITY_MAX;
+    let largest = Stock { held: most, trade_volume: most, ..stock("B", most, 1 << 53) };
+    assert_eq!(mirror().accepts_inventory(&inventory(11, vec![possible, largest])), Ok(true));
     for stock in [
         Stock { held: u64::MAX, max_quantity: None, ..possible },
         Stock { on_hand: STOCK_QUANTITY_MAX + 1, max_quantity: None, ..possible },
         Stock { trade_volume: STOCK_QUANTITY_MAX + 1, ..possible },
-        Stock { version: u64::MAX, ..possible },
+        Stock { version: largest.version + 1, ..possible },
     ] {
         let change = StockChange { previous_version: Some(1), stock };
         assert_eq!(mirror().check_batch(&batch(10, 11, &[change])), Ok(BatchVerdict::NeedsInventory(change)));
@@ -76,7 +79,8 @@ fn the_number_of_stocks_is_limited() {
     // The mirror has two stocks, so the last of these is one too many.
     let new: Vec<_> = (1..STOCKS_MAX).map(|number| change(&format!("S{number:06}"), None, 1)).collect();
     assert_eq!(mirror().check_batch(&batch(10, 11, &new)), Ok(BatchVerdict::NeedsInventory(*new.last().unwrap())));
-    let fitting = &new[..new.len() - 1];
+    // A change of a known stock does not count.
+    let fitting = &[&[change("A", Some(1), 2)], &new[..new.len() - 1]].concat();
     let all = changed(11, fitting.iter().map(|change| change.stock).collect());
     assert!(mirror().check_batch(&batch(10, 11, fitting)) == Ok(BatchVerdict::Apply(all)));
     let accepts = |count| mirror().accepts_inventory(&inventory(11, vec![new[0].stock; count]));

@@ -10,6 +10,13 @@ use super::*;
 /// The end of the silence after a start at zero: the TTL of 1 s plus 10 %.
 const SILENT_UNTIL_MS: u64 = 1_100;
 
+impl Mirror {
+    /// Ends the silence after the start, for tests that read a real clock.
+    pub(crate) fn without_silence(self) -> Self {
+        Self { silent_until: MonotonicTime::ZERO, ..self }
+    }
+}
+
 fn at(millis: u64) -> MonotonicTime {
     MonotonicTime::from_millis(millis)
 }
@@ -291,4 +298,73 @@ fn a_grant_for_a_request_that_was_not_sent_yet_is_no_lease() {
     let mut mirror = mirror();
     mirror.lease_granted(at(90_000), LeaseGrant { duration: Duration::from_secs(1), floor: 10 }, at(2_000));
     assert_eq!(mirror.serving(at(2_001)), Serving::NoLease);
+}
+
+#[test]
+fn a_closed_link_gets_nothing_more_and_is_forgotten_when_its_lease_ends() {
+    let mut mirror = leased_mirror();
+    let [open, closed] = [(); 2].map(|()| frontend(&mut mirror, &["A"]));
+    mirror.acknowledge(closed, vec![name("A")]);
+    mirror.announce(Announcement { entry: LogPosition { term: 1, index: 11 }, stocks: vec![name("B")] });
+    mirror.take_confirmations(at(2_000));
+    assert!(matches!(fetch(&mut mirror, closed, "B").serving, Serving::Awaits(_)));
+    mirror.disconnect(closed);
+    assert_eq!((mirror.take_refills(), mirror.take_awaited(at(3_099))), Default::default());
+    for (now_ms, leased, known) in [(3_099, 2, vec![open, closed]), (3_100, 0, vec![open])] {
+        assert_eq!(mirror.frontends(at(now_ms)), leased);
+        mirror.tick(at(now_ms));
+        assert_eq!(Vec::from_iter(mirror.caches.by_id.keys().copied()), known);
+    }
+}
+
+#[test]
+fn a_frontend_gets_a_limited_number_of_refills_at_once() {
+    let mut mirror = leased_mirror();
+    let cache = frontend(&mut mirror, &[]);
+    mirror.acknowledge(cache, vec![name("A"); REFILLS_MAX]);
+    mirror.acknowledge(cache, vec![name("B")]);
+    assert_eq!(mirror.take_refills(), [(cache, vec![stock("A", 100, 1); REFILLS_MAX])]);
+}
+
+#[test]
+fn a_value_that_is_not_for_the_cache_is_never_invalidated() {
+    let mut mirror = leased_mirror();
+    let cache = frontend(&mut mirror, &[]);
+    assert!(!mirror.fetch(cache, Fetch { name: name("A"), for_cache: false }, at(2_000)).cacheable);
+    assert!(!fetch(&mut mirror, cache, "Unknown").cacheable);
+    assert!(!mirror.peek(name("A"), None, at(2_000)).cacheable && !mirror.list(None, None, at(2_000)).cacheable);
+    assert_eq!(mirror.begin(Change { through: 11, update: StockUpdate::All(BTreeMap::new()) }), []);
+}
+
+#[test]
+fn the_reply_has_the_checksum_of_the_exposed_stocks() {
+    let mut mirror = leased_mirror();
+    let check = |mirror: &Mirror, stocks: &[Stock]| {
+        assert_eq!(mirror.reply(at(2_000)).checksum, StocksChecksum::of(stocks));
+    };
+    change(&mut mirror, 11, &["A", "C"]);
+    check(&mirror, &[stock("A", 100, 1), stock("B", 100, 1)]);
+    assert!(exposes(&mut mirror, 2_000));
+    check(&mirror, &[stock("A", 90, 11), stock("B", 100, 1), stock("C", 90, 11)]);
+    mirror.begin(bazaar_protocol::internal::InventorySnapshot { index: 12, stocks: vec![stock("D", 1, 1)] }.into());
+    for _ in 0..2 {
+        assert!(exposes(&mut mirror, 2_000));
+        check(&mirror, &[stock("D", 1, 1)]);
+    }
+}
+
+#[test]
+fn after_it_discards_its_copy_the_catalog_is_as_empty_and_silent_as_a_new_one() {
+    let mut mirror = leased_mirror();
+    let cache = frontend(&mut mirror, &["A"]);
+    let change = mirror.discard(at(2_000));
+    assert_eq!(mirror.begin(change), [(cache, InvalidatedStocks::All)]);
+    mirror.acknowledge(cache, Vec::new());
+    mirror.announce(Announcement { entry: LogPosition { term: 1, index: 1 }, stocks: vec![name("A")] });
+    let end = 2_000 + SILENT_UNTIL_MS;
+    assert_eq!(mirror.advance(at(end - 1)), Advance::Waits(at(end)));
+    assert_eq!((mirror.serving(at(end - 1)), mirror.take_confirmations(at(end - 1))), (Serving::Silent, Vec::new()));
+    assert!(exposes(&mut mirror, end));
+    assert_eq!((mirror.applied(), mirror.exposed(), mirror.record_count()), (0, 0, 0));
+    assert_eq!(mirror.begin(Change::to_empty()), [], "the cache is known to be empty");
 }
