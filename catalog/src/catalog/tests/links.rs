@@ -166,6 +166,34 @@ async fn an_announcement_is_confirmed_as_soon_as_no_cache_has_its_stocks() {
 }
 
 #[tokio::test]
+async fn a_tick_confirms_an_announcement_whose_frontend_is_gone() {
+    let catalog = catalog(LEASES);
+    let (mut leader, to_leader) = link(CatalogHello { incarnation: 1 }).await;
+    let mut frontend = Frontend::of(&catalog).await;
+    assert!(frontend.renew(true).await.is_some() && frontend.caches().await);
+    let announcement = Announcement { entry: LogPosition { term: 1, index: 11 }, stocks: vec![stock(1).name] };
+    catalog.announce(announcement.clone(), to_leader.sender());
+    frontend.expect_invalidation().await;
+    frontend.0.send(&FrontendToCatalog::Leave, None);
+    assert_eq!(receive(&mut frontend.0).await, None);
+    catalog.tick();
+    assert_eq!(receive(&mut leader).await, Some(CatalogToReplica::Confirmed(announcement)));
+}
+
+#[tokio::test]
+async fn a_stall_of_the_catalog_is_not_reported_as_a_wait_for_frontends() {
+    // With these times, every sleep is a stall.
+    let catalog = catalog(LeaseConfig { ttl_ms: 0, renew_ms: 0, ..LEASES });
+    let mut frontend = Frontend::of(&catalog).await;
+    assert!(frontend.caches().await);
+    catalog.update(|mirror, _, now| mirror.renew(1, now)).unwrap();
+    let published = publish(&catalog, Duration::ZERO);
+    frontend.expect_invalidation().await;
+    frontend.0.send(&FrontendToCatalog::Acknowledge { refill: Vec::new() }, None);
+    assert_eq!(published.await.unwrap().1, Duration::ZERO);
+}
+
+#[tokio::test]
 async fn a_tick_forgets_the_cache_of_a_closed_link_and_the_location_that_its_frontend_has_left() {
     let catalog = catalog(LEASES);
     let mut frontend = Frontend::of(&catalog).await;

@@ -159,3 +159,13 @@ fn a_frontend_holds_up_a_confirmation_only_until_its_lease_ends() {
     assert_eq!(confirmed(&mut mirror, at(3_099)), []);
     assert_eq!(confirmed(&mut mirror, at(3_100)), [entry(11)]);
 }
+
+#[test]
+fn a_change_holds_up_no_confirmation_for_a_frontend_that_it_does_not_wait_for() {
+    let mut mirror = leased_mirror();
+    frontend(&mut mirror, &["B"]);
+    announce(&mut mirror, 12, "A");
+    announce(&mut mirror, 13, "B");
+    change(&mut mirror, 11, &["C"]);
+    assert_eq!(confirmed(&mut mirror, NOW), [entry(12)]);
+}

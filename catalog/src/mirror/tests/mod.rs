@@ -360,7 +360,7 @@ fn after_it_discards_its_copy_the_catalog_is_as_empty_and_silent_as_a_new_one() 
     let change = mirror.discard(at(2_000));
     assert_eq!(mirror.begin(change), [(cache, InvalidatedStocks::All)]);
     mirror.acknowledge(cache, Vec::new());
-    mirror.announce(Announcement { entry: LogPosition { term: 1, index: 1 }, stocks: vec![name("A")] });
+    mirror.announce(Announcement { entry: LogPosition { term: 1, index: 1 }, stocks: vec![name("B")] });
     let end = 2_000 + SILENT_UNTIL_MS;
     assert_eq!(mirror.advance(at(end - 1)), Advance::Waits(at(end)));
     assert_eq!((mirror.serving(at(end - 1)), mirror.take_confirmations(at(end - 1))), (Serving::Silent, Vec::new()));
