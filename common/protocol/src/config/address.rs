@@ -112,6 +112,12 @@ mod tests {
     }
 
     #[test]
+    fn a_host_name_is_no_longer_than_dns_allows() {
+        let is_valid = |bytes| format!("{}:1", "a".repeat(bytes)).parse::<Address>().is_ok();
+        assert_eq!([HOST_BYTES_MAX, HOST_BYTES_MAX + 1].map(is_valid), [true, false]);
+    }
+
+    #[test]
     fn invalid_addresses_are_rejected_with_an_example() {
         for text in
             ["", ":80", "host", "host:", "host:port", "host:65536", "::1:80", "[host]:80", "a..b:1", "a/b:1", "a b:1"]

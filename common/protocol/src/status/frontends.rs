@@ -191,6 +191,56 @@ mod tests {
     }
 
     #[test]
+    fn a_report_names_the_other_end_of_each_faulty_link() {
+        let at_catalog = |public: &str, problem: Option<&str>| FrontendStatus {
+            public: public.into(),
+            link: HolderStatus { round_trip_micros: Some(2_000), problem: problem.map(Into::into), is_slow: true },
+        };
+        let found = |states, listed: &[FrontendStatus]| {
+            let found = find(&reports(states, |_| {}), Some(listed));
+            assert_eq!(found.last().unwrap().catalog_round_trip_ms, Some(2.0));
+            Vec::from_iter(found.into_iter().map(|it| (it.address, it.problem, Vec::from_iter(it.other_ends))))
+        };
+        let [works, late] = [None, Some("late")].map(|problem| at_catalog("a:1", problem));
+        let slow = |address: &str| {
+            (address.to_owned(), Some("its link with the catalog is slow: late".to_owned()), vec![Process::Catalog])
+        };
+        assert_eq!(found([Some(Up); 3], &[works]), [("a:1".into(), None, Vec::new())]);
+        assert_eq!(found([Some(Up); 3], &[late.clone(), at_catalog("0:1", Some("late"))]), [slow("0:1"), slow("a:1")]);
+        let problem = "cannot reach replica 1 and keeps losing contact with replica 2";
+        assert_eq!(
+            found([Some(Silent), Some(Unstable), Some(Up)], &[late]),
+            [("a:1".into(), Some(problem.into()), [1, 2].map(Process::Replica).into())]
+        );
+    }
+
+    #[test]
+    fn each_frontend_is_judged_by_its_own_links_to_the_voters() {
+        let judged = |states, change: fn(&mut Health)| {
+            let found = find(&reports(states, change), None);
+            Vec::from_iter(found.into_iter().map(|it| (it.problem.is_some(), it.accepts_trades)))
+        };
+        assert_eq!(judged([Some(Unstable); 3], |_| {}), [(true, true)]);
+        assert_eq!(judged([None, None, Some(Up)], |health| health.ready = false), [(false, false)]);
+        assert_eq!(judged([None, Some(Up), Some(Up)], |health| drop(health.voters.remove(0))), [(false, true)]);
+        let second = |health: &mut Health| {
+            health.frontends.push(FrontendLink { address: "b:1".into(), state: Silent, ..health.frontends[0].clone() });
+        };
+        assert_eq!(judged([Some(Up); 3], second), [(false, true), (true, false)]);
+        // The leader counts even if it reports a problem of its own.
+        let troubled = |health: &mut Health| health.problems.push(crate::api::ReplicaProblem::new(3, "slow"));
+        assert_eq!(judged([Some(Up), Some(Up), Some(Silent)], troubled), [(true, false)]);
+    }
+
+    #[test]
+    fn a_frontend_that_only_the_catalog_knows_has_some_time_to_reach_a_new_leader() {
+        let listed = [FrontendStatus { public: "a:1".into(), link: HolderStatus::default() }];
+        for (uptime_ms, reported) in [(CONNECT_MS_MAX, 0), (CONNECT_MS_MAX + 1, 1)] {
+            assert_eq!(find(&reports([None; 3], |health| health.uptime_ms = uptime_ms), Some(&listed)).len(), reported);
+        }
+    }
+
+    #[test]
     fn the_list_of_the_catalog_is_compared_with_those_of_the_replicas() {
         let problems = |listed: &[(&str, Option<&str>)]| {
             let entries = listed.iter().map(|(public, problem)| FrontendStatus {

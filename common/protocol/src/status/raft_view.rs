@@ -358,6 +358,7 @@ mod tests {
             (at(1, 8), EntryState::Conflicting),
             (at(2, 20), EntryState::Conflicting),
             (at(1, 2), EntryState::Committed),
+            (at(1, 4), EntryState::Committed),
             (at(2, 3), EntryState::Conflicting),
             (at(0, 3), EntryState::Unknown),
         ] {
@@ -370,6 +371,10 @@ mod tests {
         let follower = LogView { committed: Some(at(1, 6)), ..leader() };
         assert_eq!(EntryState::of(at(3, 9), [&follower]), EntryState::Uncommitted);
         assert_eq!(EntryState::of(at(3, 9), [&follower, &leader()]), EntryState::Committed);
+        let compacted = LogView { first: Some(10), purged: Some(at(3, 9)), terms: vec![at(3, 10)], ..leader() };
+        for logs in [[&compacted, &leader()], [&leader(), &compacted]] {
+            assert_eq!(EntryState::of(at(1, 7), logs), EntryState::Committed);
+        }
     }
 
     #[test]

@@ -112,3 +112,88 @@ fn a_stall_of_the_granter_is_not_charged_to_the_holder() {
     budget.charge(holder(0, 0, 1), stall, stall, MonotonicTime::from_origin(stall));
     assert!(!budget.is_suspended());
 }
+
+/// A budget whose granter never stalls.
+struct Granter {
+    budget: DelayBudget,
+    millis: u64,
+}
+
+impl Granter {
+    fn new() -> Self {
+        Self { budget: DelayBudget::new(LeaseConfig::default(), MonotonicTime::ZERO), millis: 0 }
+    }
+
+    fn wait(&mut self, millis: u64) -> MonotonicTime {
+        for _ in 0..millis {
+            self.millis += 1;
+            self.budget.tick(MonotonicTime::from_millis(self.millis));
+        }
+        MonotonicTime::from_millis(self.millis)
+    }
+
+    /// Lets a trade wait this long for the holder. Returns whether that is suspended then.
+    fn delay(&mut self, holder: Holder, millis: u64) -> bool {
+        let (delay, now) = (Duration::from_millis(millis), self.wait(millis));
+        self.budget.charge(holder, delay, delay, now);
+        self.budget.is_suspended()
+    }
+
+    /// The time until a holder that renews punctually gets a lease, if that is less than 20 s.
+    fn refuses_for(&mut self, holder: Holder) -> Option<u64> {
+        (0..20_000).step_by(100).find(|since| {
+            let now = self.wait(100.min(*since));
+            self.budget.admits(holder, now)
+        })
+    }
+}
+
+#[test]
+fn only_a_near_holder_gets_an_allowance_for_load_and_that_is_capped() {
+    for (round_trip, usual, tolerated) in [(0, 10, 55), (20, 10, 55), (21, 10, 10), (0, 100, 240)] {
+        let suspends = |delay| {
+            let mut granter = Granter::new();
+            (0..500).any(|_| granter.delay(holder(0, round_trip, usual), delay))
+        };
+        assert_eq!([tolerated, tolerated + 1].map(suspends), [false, true], "round trip {round_trip}, usual {usual}");
+    }
+}
+
+#[test]
+fn suspensions_grow_with_the_debt_and_a_restart_ends_only_the_first() {
+    for (restarts, expected) in [(0, [3_000, 6_000, 6_000, 7_000]), (1, [0, 6_000, 6_000, 10_000])] {
+        let mut granter = Granter::new();
+        let lengths = [0, 1, 2, 3].map(|round| {
+            assert!(granter.delay(holder(round * restarts, 0, 1), 1_001));
+            granter.refuses_for(holder((round + 1) * restarts, 0, 1)).unwrap()
+        });
+        assert_eq!(lengths, expected);
+    }
+}
+
+#[test]
+fn a_suspension_ends_only_for_a_holder_that_is_near_and_has_renewed_punctually() {
+    let near = holder(0, 0, 1);
+    let mut granter = Granter::new();
+    assert!(granter.delay(near, 300));
+    let now = granter.wait(5_000);
+    assert!(!granter.budget.admits(near, now), "the holder was frozen");
+    assert_eq!(granter.refuses_for(holder(0, 50, 1)), None);
+    assert!(granter.delay(near, 150));
+    assert_eq!(granter.refuses_for(holder(1, 0, 1)), Some(0));
+    assert!(!granter.delay(near, 200), "the allowance starts afresh");
+}
+
+#[test]
+fn the_status_names_missing_renewals_before_a_suspension() {
+    let mut granter = Granter::new();
+    let status = |granter: &Granter, millis| {
+        let status = granter.budget.status(Some(Duration::from_micros(2_500)), MonotonicTime::from_millis(millis));
+        assert_eq!((status.round_trip_micros, status.is_slow), (Some(2_500), status.problem.is_some()));
+        status.problem.unwrap_or_default()
+    };
+    assert_eq!(status(&granter, 1_000), "");
+    granter.delay(holder(0, 0, 1), 1_000);
+    let suspended = "the lease is suspended, because late responses delayed trades (round trip 2 ms)";
+    assert_eq!([1_000, 1_001].map(|millis| status(&granter, millis)), [suspended, "lease renewals are not arriving"]);
+}

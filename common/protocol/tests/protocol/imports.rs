@@ -252,6 +252,7 @@ fn a_name_that_a_spreadsheet_has_changed_is_named_with_its_original() {
         ("17", "17.0"),
         ("+17", "17"),
         ("000", "0"),
+        ("0.00", "0"),
         ("90.750", "90.75"),
         ("90.750", "90750"),
         ("12E3", "12000"),
@@ -263,6 +264,8 @@ fn a_name_that_a_spreadsheet_has_changed_is_named_with_its_original() {
         ("SEPT2", "2-Sep"),
         ("MARCH1", "01. Mrz"),
         ("1-2", "2-Jan"),
+        ("2-Jan", "1-2"),
+        ("1/2/2027", "2.1.2027"),
         ("3/4", "3/4/2027"),
         ("10-12", "2027-10-12 00:00:00"),
         ("12-2020", "Dec-20"),
@@ -275,7 +278,7 @@ fn a_name_that_a_spreadsheet_has_changed_is_named_with_its_original() {
         ("true", "TRUE"),
         ("mug  large", "Mug large"),
     ] {
-        let found = doubts(&[new], &["1", old, "99999999999999999999"]);
+        let found = doubts(&[new], &["1", "2", old, "99999999999999999999"]);
         assert!(
             found.len() == 1 && found[0].starts_with(&format!("line 2 looks like the existing stock {old} ")),
             "{new}: {found:?}"
@@ -283,7 +286,7 @@ fn a_name_that_a_spreadsheet_has_changed_is_named_with_its_original() {
         assert_eq!(doubts(&[new], &[old, new]), [""; 0], "{new} exists");
     }
     for rounded in ["4.00638E+12", "4e+12", "4.00638E12", "1234567890123450000"] {
-        assert!(doubts(&[rounded], &[])[0].contains("a spreadsheet has rounded"), "{rounded}");
+        assert!(doubts(&[rounded], &["1"])[0].contains("a spreadsheet has rounded"), "{rounded}");
     }
     assert_fails(parse_stocks("[[stock]]\nname = '4.00638E+12'\nprice = 1\nquantity = 1"), "line 1: 4.00638E+12 looks");
 }
@@ -296,6 +299,14 @@ fn similar_names_that_no_spreadsheet_makes_are_accepted() {
         ("170", "17"),
         ("-17", "17"),
         ("1.5", "15"),
+        ("1234.500", "1234500"),
+        ("E3", "0"),
+        ("0X", "X"),
+        ("1", "Size+"),
+        ("1", "123456789012345"),
+        ("1", "ABCDEFGHIJKLMNO0"),
+        ("1-2-3", "2-Jan"),
+        ("12-2020", "12/5/2020"),
         ("12E3", "12E4"),
         ("1/2", "2-1"),
         ("2027-01-02", "2027-02-01"),

@@ -2,7 +2,11 @@
 
 mod bodies;
 mod delay_budget;
+mod import_rules;
 mod imports;
+mod listings;
 mod numbers;
 mod records;
+mod results;
+mod settings;
 mod spellings;

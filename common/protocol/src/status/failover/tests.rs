@@ -75,9 +75,22 @@ fn a_transfer_is_the_cause_only_of_the_election_that_it_has_started() {
     let mut events = crash();
     events[2] = transfer;
     assert_eq!(failovers(events.clone())[0].caused(), Some(9_001.0));
-    // The whole cluster was stopped before the transfer could take effect.
-    events.push((2, 9_003, 7, Started { starts: 2, last_entry_unix_ms: None }));
-    assert_eq!(failovers(events)[0].caused(), None);
+    let started = || Started { starts: 2, last_entry_unix_ms: None };
+    let failed = || TransferFailed { reason: "timeout".into() };
+    for (other, is_cause) in [
+        // The whole cluster was stopped before the transfer could take effect.
+        ((2, 9_003, 7, started()), false),
+        // The successor's clock may be 100 ms behind.
+        ((2, 8_901, 7, started()), false),
+        ((2, 8_900, 7, started()), true),
+        ((2, 8_950, 6, started()), true),
+        ((3, 9_001, 7, failed()), false),
+        ((3, 9_000, 7, failed()), true),
+        ((3, 9_500, 8, failed()), true),
+    ] {
+        let caused = failovers([events.clone(), vec![other.clone()]].concat())[0].caused();
+        assert_eq!(caused, is_cause.then_some(9_001.0), "{other:?}");
+    }
 }
 
 #[test]
@@ -248,4 +261,145 @@ fn a_catch_up_begins_with_the_last_return_and_names_the_quorum_that_it_restored(
     let steps: Vec<_> = found.steps.iter().map(|step| (step.replica, step.at)).collect();
     assert_eq!(steps, [(2, 1_000.0), (1, 3_000.0), (1, 3_040.0), (2, 3_050.0)]);
     assert!(!found.follows_failover());
+    assert!(found.own_steps().eq(&found.steps[1..3]));
+}
+
+/// The steps that the `other` events add to those of the crash, each after its place.
+fn added(other: Vec<Recorded>) -> Vec<String> {
+    let usual = story(vec![]);
+    let steps = story(other).into_iter().enumerate();
+    steps.filter(|(_, step)| !usual.contains(step)).map(|(place, step)| format!("{place}: {step}")).collect()
+}
+
+#[test]
+fn what_belongs_to_another_term_or_to_a_replacement_is_left_out() {
+    let follows = || LeaderChanged { leader: Some(2) };
+    for other in [
+        vec![(1, 20_000, 8, Resumed), (1, 20_020, 9, caught_up(false, 1))],
+        vec![(2, 20_000, 10, FoundByFrontend { checks: Vec::new() })],
+        vec![(2, 20_000, 8, QuorumLost)],
+        vec![(3, 12_000, 0, Started { starts: 1, last_entry_unix_ms: None }), (3, 12_010, 8, follows())],
+        [1, 2].into_iter().flat_map(|id| [(id, 1_000, 7, QuorumLost), (id, 2_000, 7, caught_up(false, 1))]).collect(),
+    ] {
+        assert_eq!(added(other.clone()), [""; 0], "{other:?}");
+    }
+    let terms = failovers([crash(), vec![(1, 5_000, 9, Elected)]].concat()).into_iter().map(|it| it.term);
+    assert!(terms.eq([8, 9]), "the terms give the order, not the clocks");
+}
+
+#[test]
+fn a_step_is_placed_by_whether_it_can_have_led_to_the_victory() {
+    let refusal = Refusal::AlreadyWon;
+    for (other, expected) in [
+        ((4, 9_006, 8, voted(2, 8)), "3: 9006 replica 4 voted for replica 2"),
+        (
+            (1, 9_050, 7, LeaderLost { leader: 3, exited: false }),
+            "1: 9004 replica 1 noticed that the leader, replica 3, is silent",
+        ),
+        (
+            (4, 9_005, 8, VoteRefused { candidate: 2, term: 8, is_pre_vote: false, refusal }),
+            "4: 9006 replica 4 refused to vote for replica 2: the request came late, and that replica has already won",
+        ),
+    ] {
+        assert_eq!(added(vec![other]), [expected]);
+    }
+    // Beyond the clock skew, even the only known vote came after the election.
+    for (unix_ms, place) in [(9_106, 2), (9_107, 4)] {
+        let mut events = crash();
+        events[3].1 = unix_ms;
+        assert_eq!(failovers(events)[0].steps[place].action, Action::Voted { candidate: 2, term: 8 });
+    }
+}
+
+#[test]
+fn neither_the_old_leader_nor_a_voter_from_an_earlier_term_has_followed() {
+    let votes = [(3, 7), (4, 6)].map(|(id, term)| [(id, 99, term, Snapshot { index: 1 }), (id, 9_004, 8, voted(2, 8))]);
+    assert_eq!(failovers([crash(), votes.concat()].concat())[0].followers, [1, 2].into());
+}
+
+#[test]
+fn the_old_leader_is_said_to_learn_of_the_new_term_unless_its_vote_has_shown_that() {
+    let steps_down = |unix_ms, term| (3, unix_ms, term, SteppedDown { successor: None });
+    let vote = (3, 12_000, 8, voted(2, 8));
+    assert_eq!(added(vec![vote.clone(), steps_down(12_000, 8)]), ["5: 12000 replica 3 voted for replica 2"]);
+    let truncated = (1, 9_020, 8, Truncated { first: 4, last: 6 });
+    assert_eq!(
+        added(vec![truncated, steps_down(10_000, 7), (3, 10_500, 7, Healed), steps_down(11_000, 8), vote]),
+        [
+            "5: 9020 replica 1 removed uncommitted entries 4 to 6 from its log",
+            "6: 11000 replica 3 learned of term 8, and became a follower",
+            "7: 12000 replica 3 voted for replica 2",
+        ]
+    );
+}
+
+#[test]
+fn a_catch_up_adds_what_is_not_yet_said_about_its_replica() {
+    for (replica, term, is_new) in [(1, 8, false), (1, 9, true), (4, 8, true)] {
+        let mut failover = failovers(crash()).remove(0);
+        let steps = vec![Step::new(9_500.0, replica, Action::SteppedDown { term })];
+        failover.add_catch_up(&CatchUp { replica, old_term: 7, term, steps });
+        assert_eq!(failover.steps.len(), 5 + usize::from(is_new), "replica {replica}, term {term}");
+    }
+}
+
+#[test]
+fn the_quorum_is_back_when_its_witness_says_so_or_else_when_the_election_proves_it() {
+    let steps = added(vec![
+        (2, 500, 7, QuorumBack),
+        (2, 2_000, 7, QuorumLost),
+        (1, 8_950, 7, Resumed),
+        (2, 8_950, 7, QuorumBack),
+        (3, 8_990, 7, Isolated),
+        (1, 9_040, 8, caught_up(false, 0)),
+    ]);
+    let expected = [
+        "0: 2000 replica 2 could not reach a majority: the quorum was lost",
+        "1: 8950 replica 1 was resumed",
+        "2: 8950 replica 2 reached a majority again: the quorum was restored",
+        "3: 8990 replica 3 was isolated from the other replicas",
+        "9: 9040 replica 1 was already up to date",
+    ];
+    assert_eq!(steps, expected);
+
+    // The quorum was lost between two candidacies. Replicas 4 and 5 have not elected the winner.
+    let mut events = crash();
+    events.truncate(3);
+    events.extend([
+        (4, 1_000, 7, QuorumLost),
+        (5, 1_000, 7, QuorumLost),
+        (5, 9_004, 8, StoodForElection),
+        (4, 9_005, 8, voted(5, 8)),
+        (2, 9_100, 8, QuorumLost),
+        (1, 9_500, 9, StoodForElection),
+        (2, 9_502, 9, voted(1, 9)),
+        (1, 9_502, 9, Elected),
+        (5, 9_900, 9, voted(1, 9)),
+    ]);
+    let found = failovers(events).remove(0);
+    let expected =
+        [(9_100.0, 2, Action::QuorumLost), (9_500.0, 2, Action::QuorumBack), (9_500.0, 1, Action::Stood { term: 9 })];
+    assert_eq!(found.steps[3..6], expected.map(|(at, replica, action)| Step::new(at, replica, action)));
+}
+
+#[test]
+fn a_catch_up_has_the_new_term_before_the_changes_of_the_log_and_no_loss_that_had_ended() {
+    let recorded = [
+        (2, 1_000, 8, QuorumLost),
+        (2, 2_000, 8, QuorumBack),
+        (1, 3_000, 7, Healed),
+        (1, 3_005, 7, LeaderChanged { leader: Some(3) }),
+        (1, 3_008, 8, Truncated { first: 4, last: 4 }),
+        (1, 3_010, 8, LeaderChanged { leader: Some(2) }),
+        (1, 3_040, 8, caught_up(true, 0)),
+    ];
+    let events = recorded.map(|(id, unix_ms, term, details)| (id, RaftEvent::new(unix_ms, term, details)));
+    let [found] = &CatchUp::all(&events.iter().map(|(id, event)| (*id, event)).collect())[..] else { panic!() };
+    let expected = [
+        "3000 replica 1 was reconnected",
+        "3010 replica 1 learned of term 8, and became a follower",
+        "3010 replica 1 removed uncommitted entry 4 from its log",
+        "3040 replica 1 caught up in 30 ms by snapshot",
+    ];
+    assert_eq!(Vec::from_iter(found.steps.iter().map(|step| format!("{} {step}", step.at))), expected);
 }

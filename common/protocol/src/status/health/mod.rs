@@ -238,3 +238,5 @@ fn is_voter(health: &Health) -> bool {
 mod tests;
 #[cfg(test)]
 mod transcripts;
+#[cfg(test)]
+mod verdict_tests;

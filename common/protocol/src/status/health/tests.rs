@@ -4,11 +4,15 @@ use crate::api::{ReplicaProblem, ServiceAddress, leases::HolderStatus};
 
 use super::{diagnosis::LAG_ENTRIES_MAX, *};
 
-fn assess(reports: &[ReplicaReport], catalog: Option<&CatalogProblem>, frontends: &[FrontendReport]) -> ClusterHealth {
+pub(super) fn assess(
+    reports: &[ReplicaReport],
+    catalog: Option<&CatalogProblem>,
+    frontends: &[FrontendReport],
+) -> ClusterHealth {
     super::assess(&Overview::new(reports.to_vec()), catalog, frontends, Audience::Operator)
 }
 
-fn replica(id: ReplicaId, role: Role, leader: Option<ReplicaId>) -> ReplicaReport {
+pub(super) fn replica(id: ReplicaId, role: Role, leader: Option<ReplicaId>) -> ReplicaReport {
     let health = Health {
         leader,
         term: 7,
@@ -22,27 +26,27 @@ fn replica(id: ReplicaId, role: Role, leader: Option<ReplicaId>) -> ReplicaRepor
     ReplicaReport { id, health: Ok(health) }
 }
 
-fn frontend(address: &str, problem: Option<&str>) -> FrontendReport {
+pub(super) fn frontend(address: &str, problem: Option<&str>) -> FrontendReport {
     FrontendReport::new(address, problem.map(Into::into))
 }
 
-fn ready() -> [FrontendReport; 1] {
+pub(super) fn ready() -> [FrontendReport; 1] {
     [frontend("a:1", None)]
 }
 
-fn down(id: ReplicaId, reason: &str) -> ReplicaReport {
+pub(super) fn down(id: ReplicaId, reason: &str) -> ReplicaReport {
     ReplicaReport { id, health: Err(Absence::Down(reason.into())) }
 }
 
-fn follower(id: ReplicaId) -> ReplicaReport {
+pub(super) fn follower(id: ReplicaId) -> ReplicaReport {
     replica(id, Role::Follower, Some(3))
 }
 
-fn no_lease() -> CatalogProblem {
+pub(super) fn no_lease() -> CatalogProblem {
     CatalogProblem::NotReady("no lease".into())
 }
 
-fn leader() -> ReplicaReport {
+pub(super) fn leader() -> ReplicaReport {
     replica(3, Role::Leader, Some(3))
 }
 
@@ -134,7 +138,7 @@ fn a_follower_that_is_catching_up_does_not_count_as_a_spare() {
     assert_eq!(with(8_928 - LAG_ENTRIES_MAX).state, ClusterState::Healthy);
 }
 
-fn blaming(mut report: ReplicaReport, ids: &[ReplicaId]) -> ReplicaReport {
+pub(super) fn blaming(mut report: ReplicaReport, ids: &[ReplicaId]) -> ReplicaReport {
     let problems = ids.iter().map(|&id| ReplicaProblem::new(id, format!("{} blames {id}", report.id)));
     report.health.as_mut().unwrap().problems = problems.collect();
     report
@@ -244,6 +248,7 @@ fn a_replica_can_restart_only_if_the_quorum_does_not_need_it() {
         ("one of five is down", vec![stopped(1), follower(2), leader(), follower(4), follower(5)], vec![1, 2, 3, 4, 5]),
         ("an election", vec![leaderless(1), leaderless(2), stopped(3)], vec![3]),
         ("no quorum", vec![leaderless(1), stopped(2), stopped(3)], vec![1]),
+        ("no vote", vec![replica(1, Role::Learner, None), leaderless(2), stopped(3)], vec![1, 2]),
         ("no route to two", vec![follower(1), stopped(2), stopped(3)], vec![]),
         ("two may run unseen", vec![leaderless(1), hidden(2), hidden(3)], vec![]),
         ("a firewall", vec![hidden(1), hidden(2), hidden(3)], vec![]),
@@ -306,10 +311,14 @@ fn a_starved_replica_is_named_and_degrades_the_cluster_if_it_leads() {
 #[test]
 fn a_transfer_is_suggested_only_if_it_can_help() {
     let with = |leader| [follower(1), follower(2), leader];
+    let near = |report| changed(report, |health| health.round_trips_ms = [(2, 1.0)].into());
+    let far = |report| changed(report, |health| health.round_trips_ms = [(1, 100.0), (2, 100.0)].into());
     for (situation, reports, expected) in [
         ("all is well", with(leader()), None),
         ("the leader is starved", with(starved(leader())), Some(2)),
         ("so is a follower", [follower(1), starved(follower(2)), starved(leader())], Some(1)),
+        ("no follower is ready", [unready(follower(1)), unready(follower(2)), starved(leader())], None),
+        ("the leader is merely far", [near(follower(1)), follower(2), far(leader())], None),
         ("all are starved", with(leader()).map(starved), None),
         ("its link to the catalog is slow", with(with_late_catalog(leader())), Some(2)),
         ("so is its link to a follower", with(with_late_catalog(blaming(leader(), &[2]))), Some(1)),
@@ -346,12 +355,16 @@ fn the_public_summary_has_no_address_and_quotes_no_error() {
     }
 }
 
-fn changed(mut report: ReplicaReport, change: impl FnOnce(&mut Health)) -> ReplicaReport {
+pub(super) fn changed(mut report: ReplicaReport, change: impl FnOnce(&mut Health)) -> ReplicaReport {
     change(report.health.as_mut().unwrap());
     report
 }
 
-fn of_cluster(report: ReplicaReport, cluster: &str) -> ReplicaReport {
+pub(super) fn unready(report: ReplicaReport) -> ReplicaReport {
+    changed(report, |health| health.ready = false)
+}
+
+pub(super) fn of_cluster(report: ReplicaReport, cluster: &str) -> ReplicaReport {
     changed(report, |health| health.cluster_id = Some(cluster.parse().unwrap()))
 }
 
@@ -365,6 +378,7 @@ fn only_the_newest_leader_of_the_main_cluster_counts() {
         ("an older term", [claims(1, 6), follower(2), leader()], Some(3)),
         ("another cluster", foreign.map(|(report, cluster)| of_cluster(report, cluster)), Some(3)),
         ("removed", [claims(1, 9), follower(2), changed(leader(), without_1)], Some(3)),
+        ("a candidate", [changed(follower(1), |it| it.term = 8), follower(2), leader()], Some(3)),
         ("isolated", [follower(1), follower(2), changed(leader(), |it| it.isolated = true)], None),
         ("the successor is not ready", [claims(1, 6), follower(2), changed(leader(), |it| it.ready = false)], None),
     ] {

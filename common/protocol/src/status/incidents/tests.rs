@@ -63,6 +63,20 @@ impl Night {
         self.note(id, Started { starts: 2, last_entry_unix_ms: None })
     }
 
+    /// Replica `id` notices the loss of the first leader.
+    fn notice(&mut self, id: ReplicaId, has_exited: bool) -> &mut Self {
+        self.note(id, LeaderLost { leader: 3, exited: has_exited })
+    }
+
+    fn incidents(&self) -> Vec<Incident> {
+        Incident::all(&History::of(&self.events))
+    }
+
+    /// The title and the detail of each entry.
+    fn entries(&self) -> Vec<String> {
+        self.incidents().iter().map(|it| format!("{}: {}", it.title(), it.detail)).collect()
+    }
+
     /// The entries that a screen shows if the replicas in `down` send no events.
     fn history(&self, down: &[ReplicaId]) -> String {
         let history = History::of(self.events.iter().filter(|(id, _)| !down.contains(id)));
@@ -137,4 +151,112 @@ fn the_history_of_each_night_reads_as_recorded() {
         std::fs::write(FILE, &text).unwrap();
     }
     assert_eq!(text, std::fs::read_to_string(FILE).unwrap());
+}
+
+fn no_leader() -> EventDetails {
+    NoLeader { reason: "alone".into() }
+}
+
+#[test]
+fn a_missing_quorum_or_leader_is_an_entry_only_while_the_replica_needs_one() {
+    let new = Night::new;
+    assert_eq!(Night::default().note(1, QuorumLost).note(2, no_leader()).entries(), [""; 0]);
+    assert_eq!(new().note(1, Stopping).note(1, QuorumLost).entries(), [""; 0]);
+    assert_eq!(
+        new().note(1, QuorumLost).note(1, Snapshot { index: 9 }).note(1, no_leader()).note(1, Stopping).entries(),
+        ["replica 1 lost quorum: without a majority for 15 ms, until it was stopped"]
+    );
+    assert_eq!(
+        new().note(1, QuorumLost).note(1, QuorumBack).note(1, no_leader()).entries(),
+        ["replica 1 lost quorum: without a majority for 5 ms", "replica 1 waited unusually long for a leader: "]
+    );
+    assert_eq!(new().elect(2, &[1, 3]).note(3, QuorumLost).entries()[1], "replica 3 lost quorum: no end is on record");
+}
+
+#[test]
+fn a_lost_follower_is_an_entry_unless_it_is_the_leader_that_was_just_replaced() {
+    // `elect` and `miss` take 1,015 ms from the election on.
+    for (replica, after_ms, is_entry) in [(1, 1_015, true), (3, MISSED_MS_MAX, false), (3, MISSED_MS_MAX + 1, true)] {
+        let entries = Night::new().elect(2, &[1]).wait(after_ms - 1_015).miss(2, replica).entries();
+        let expected = is_entry.then(|| format!("replica 2 lost contact with replica {replica}: no end is on record"));
+        assert_eq!(entries.get(1), expected.as_ref(), "after {after_ms} ms");
+    }
+    let back = |replica| FollowerBack { replica, silent_ms: 9 };
+    let entries = Night::new().miss(3, 1).note(3, back(2)).elect(3, &[1, 2]).note(3, back(1)).entries();
+    assert_eq!(entries[0], "replica 3 lost contact with replica 1: no end is on record");
+}
+
+#[test]
+fn an_election_has_only_the_cause_and_the_duration_that_the_records_prove() {
+    let election = |night: &mut Night| night.entries().into_iter().find(|it| it.contains("elected in")).unwrap();
+    let new = Night::new;
+    let took_over = "replica 1 took over from replica 3, which had exited: elected in term 2";
+    let timed = format!("{took_over}, 15 ms after a majority had noticed the failure");
+    assert_eq!(election(new().notice(1, true).notice(2, false).elect(1, &[2]).start(1)), timed);
+    assert_eq!(election(new().notice(2, true).elect(1, &[2])), took_over);
+    assert_eq!(election(new().notice(1, true).start(1).elect(1, &[2])), took_over);
+    let mut night = new();
+    night.notice(2, true).elect(1, &[2]).events.remove(&1);
+    assert_eq!(election(&mut night), format!("{took_over}; the time is that at which replica 2 learned of it"));
+
+    let unexplained = |id| format!("replica {id} was elected leader: elected in term 2; no cause is on record");
+    assert_eq!(election(new().notice(2, false).elect(3, &[1, 2])), unexplained(3));
+    let transfer = EventDetails::transferring(1, TransferCause::Request);
+    assert_eq!(election(new().note(3, transfer).elect(2, &[1, 3])), unexplained(2));
+    // The follower's clock is behind.
+    let mut night = Night { term: 2, ..new() };
+    assert_eq!(election(night.note(1, LeaderChanged { leader: Some(2) }).note(2, Elected)), unexplained(2));
+}
+
+#[test]
+fn only_failures_of_different_replicas_within_a_minute_are_one_entry() {
+    for (details, second, after_ms, entries) in [
+        (no_leader(), 2, TOGETHER_MS_MAX, 1),
+        (no_leader(), 2, TOGETHER_MS_MAX + 1, 2),
+        (no_leader(), 1, 5, 2),
+        (Resumed, 2, 5, 2),
+    ] {
+        let found = Night::new().note(1, details.clone()).wait(after_ms - 5).note(second, details).entries();
+        assert_eq!(found.len(), entries, "{found:?}");
+    }
+}
+
+#[test]
+fn a_catch_up_belongs_to_its_return_unless_the_election_has_it() {
+    let result = crate::status::events::CaughtUp { leader: 2, by_snapshot: false, entries: 1, index: 9, took_ms: 1 };
+    let catch_ups = |night: &Night| {
+        Vec::from_iter(night.incidents().into_iter().map(|it| (it.kind, it.catch_up.map(|catch_up| catch_up.replica))))
+    };
+    let mut night = Night::new();
+    night.elect(2, &[1]).term = 1;
+    night.start(3).term = 2;
+    night.note(3, CaughtUp { result }).note(1, Resumed).note(1, CaughtUp { result });
+    assert_eq!(catch_ups(&night), [(Kind::Election, None), (Kind::Crash, None), (Kind::Return, Some(1))]);
+    night.events.remove(&2);
+    assert_eq!(catch_ups(&night), [(Kind::Election, None), (Kind::Crash, Some(3)), (Kind::Return, Some(1))]);
+
+    // An entry for several starts has the highest term, the last catch-up and the last sign of life.
+    let last_entry_unix_ms = Some(MIDNIGHT_MS + MINUTE_MS);
+    let mut night = Night::new();
+    night.start(1).term = 3;
+    night.note(2, Started { starts: 2, last_entry_unix_ms }).note(2, CaughtUp { result }).term = 2;
+    night.start(3);
+    assert_eq!(catch_ups(&night), [(Kind::Crash, Some(2))]);
+    assert_eq!((night.incidents()[0].term, night.incidents()[0].last_record), (3, last_entry_unix_ms));
+}
+
+#[test]
+fn a_full_screen_keeps_the_newest_entries_and_the_timeline_and_drops_what_was_planned() {
+    let entries = |kinds: &[(Kind, usize)]| {
+        let kinds = kinds.iter().flat_map(|&(kind, count)| vec![kind; count]);
+        Vec::from_iter((0..).zip(kinds).map(|(at, kind)| Incident::new(at, &RaftEvent::new(at, 1, Other), kind, "")))
+    };
+    let hidden = |all: &[Incident]| Vec::from_iter((0..all.len()).filter(|place| !shown(all).contains(place)));
+    let mut all = entries(&[(Kind::Repair, SHOWN_MAX), (Kind::Return, NEWEST_SHOWN + 1)]);
+    assert_eq!(hidden(&all), [0, 1, 2, SHOWN_MAX]);
+    all[0].term = 2;
+    assert_eq!(hidden(&all), [1, 2, 3, SHOWN_MAX]);
+    assert_eq!(hidden(&entries(&[(Kind::Return, 1), (Kind::Restart, SHOWN_MAX)])), [1]);
+    let repeat = |it: Incident| Incident { replicas: [1].into(), duration_ms: Some(99 - it.at), ..it };
+    assert_eq!(hidden(&Vec::from_iter(entries(&[(Kind::LostContact, SHOWN_MAX + 1)]).into_iter().map(repeat))), [0]);
 }
