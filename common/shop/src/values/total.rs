@@ -66,6 +66,25 @@ mod tests {
     }
 
     #[test]
+    fn a_total_has_one_spelling_and_at_most_two_decimals() {
+        for (cents, text) in [(0, "0.00"), (-5, "-0.05"), (4_790, "47.90")] {
+            assert_eq!((Total(cents).to_string().as_str(), text.parse()), (text, Ok(Total(cents))));
+            assert_eq!(crate::codec::encode(&Total(cents)), crate::codec::encode(&cents));
+            assert_eq!(crate::codec::decode::<Total>(&crate::codec::encode(&cents)).unwrap(), Total(cents));
+        }
+        for text in ["", "-", ".5", "1.234", "1e3"] {
+            assert_eq!(
+                text.parse::<Total>().unwrap_err().0,
+                format!("expected an amount with two decimals, got {text}")
+            );
+        }
+        // Inside a tagged enum, only a whole number is exact beyond 15 digits.
+        let read = |total: &str| serde_json::from_str::<Saved>(&format!(r#"{{"step":"Paid","total":{total}}}"#)).ok();
+        assert_eq!(read("10000000000000"), Some(Saved::Paid { total: Total(10_i128.pow(15)) }));
+        assert_eq!(read("10000000000000.00"), None);
+    }
+
+    #[test]
     fn a_total_is_read_exactly_or_not_at_all() {
         let saved = |cents| serde_json::to_string(&Saved::Paid { total: Total(cents) }).unwrap();
         for cents in [0, -750, 4797, 999_999_999_999_999] {

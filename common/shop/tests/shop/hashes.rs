@@ -14,6 +14,7 @@ fn a_fingerprint_covers_every_field_of_a_trade_but_its_key() {
         Trade { side: Side::Sell, ..trade.clone() },
         Trade { quantity: Quantity::new(8).unwrap(), ..trade.clone() },
         Trade { limit_price: Cents::new(1).ok(), ..trade.clone() },
+        Trade { price: Cents::new(1).ok(), ..trade.clone() },
         Trade { stock_version: Some(1), ..trade.clone() },
         Trade { reference: "a".parse().ok(), ..trade.clone() },
         Trade { account: "a".parse().ok(), ..trade.clone() },
@@ -47,5 +48,7 @@ fn a_digest_hashes_the_previous_digest_and_the_record() {
         let text = |bytes: &[u8]| blake3::hash(bytes).to_hex().to_string();
         let expected = text(&[&[0; 32], &codec::encode(&order)[..]].concat());
         assert_eq!(first.to_string(), expected, "key of {key_bytes} bytes");
+        let chained = [blake3::Hash::from_hex(&expected).unwrap().as_bytes(), &codec::encode(&order)[..]].concat();
+        assert_eq!(first.extended_by_record(&codec::encode(&order)).to_string(), text(&chained));
     }
 }

@@ -58,6 +58,18 @@ fn a_free_line_does_not_take_the_paid_units_that_another_line_keeps() {
 }
 
 #[test]
+fn kept_units_need_not_be_available_but_must_be_within_the_limit_price() {
+    let mut shop = Shop::new();
+    let id = shop.hold(100);
+    let key = shop.key();
+    let outcome = change_lines(&mut shop, id, &[Line { limit_price: Cents::new(1_598).ok(), ..line(100) }]);
+    let too_high = Rejection::PriceLimit { price: Cents::new(1_599).unwrap() };
+    assert_eq!((outcome, shop.rejected_lines(&key)), (Ok(Outcome::BasketRejected), vec![(0, too_high)]));
+    change_lines(&mut shop, id, &[Line { price: Cents::new(5).ok(), ..line(100) }]).unwrap();
+    assert_eq!((quantities_and_prices(&shop, id), shop.units()), (vec![(100, 5)], (0, 100, 0)));
+}
+
+#[test]
 fn a_rejected_change_counts_the_kept_units_as_available() {
     let mut shop = Shop::new();
     let id = shop.hold(3);
@@ -322,6 +334,7 @@ fn sweeps_and_the_number_of_holds_are_bounded() {
         shop.memory.state.holds.insert(Hold { id: id + 1_000, made, expires, account: None, token: None });
     }
     assert_eq!(shop.basket(&[("A", Buy, 1)], Some(1)), Err(Rejection::TooManyHolds));
+    assert_eq!(shop.basket(&[("B", Buy, 1)], None), Ok(Outcome::Basket { id: 601 }), "this is no hold");
     shop.now_ms += 10_000;
     for left in [88, 0] {
         shop.apply(Vec::new());
@@ -368,6 +381,8 @@ fn without_space_only_a_request_that_ends_a_hold_gets_an_entry() {
     ] {
         let request = BasketRequest { key: shop.key(), id, action, actor: Actor::Token, lines: None };
         assert_eq!(decide_without_log(&shop.memory.state, &request, Some(shop.read(id))), expected, "{request:?}");
+        let foreign = BasketRequest { key: key("k"), ..request };
+        assert_eq!(decide_without_log(&shop.memory.state, &foreign, Some(shop.read(id))), Some(Decision::NoSpace));
     }
 }
 

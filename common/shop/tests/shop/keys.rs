@@ -1,12 +1,12 @@
 //! Each idempotency key has one outcome.
 
 use bazaar_shop::{
-    Outcome,
+    KeyScope, Outcome,
     Side::{Buy, Sell},
     order::Decision,
 };
 
-use crate::shop::{Shop, trade};
+use crate::shop::{Shop, key, trade};
 
 const ACCEPTED: Outcome = Outcome::Accepted { number: 1, stock_version: 2 };
 
@@ -32,4 +32,11 @@ fn a_rejected_key_stays_rejected_even_if_the_trade_becomes_possible() {
     let rejection = shop.run(too_many.clone().into()).unwrap_err();
     shop.trade(Sell, 1).unwrap();
     assert_eq!(shop.apply(vec![too_many.into()]), [Decision::Replayed(Outcome::Rejected(rejection))]);
+}
+
+#[test]
+fn keys_with_a_time_are_stored_in_the_order_of_that_time() {
+    let scope = KeyScope::new("till").ok();
+    let uuid = |millis: u64| key(&format!("019a0000-{millis:04x}-7000-8000-000000000000")).scoped(scope.as_ref());
+    assert!((0..300).map(|millis| uuid(millis).stored().to_bytes()).is_sorted());
 }

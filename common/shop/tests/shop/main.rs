@@ -1,10 +1,12 @@
 mod balances;
 mod baskets;
 mod defaults;
+mod entries;
 mod events;
 mod hashes;
 mod holds;
 mod keys;
 mod lists;
+mod requests;
 mod rule;
 mod shop;
