@@ -145,3 +145,60 @@ fn is_complete(copy: &Path) -> bool {
 pub(crate) fn copies(data: &Path) -> usize {
     copy_directories(data).filter(|directory| is_complete(directory)).count()
 }
+
+#[cfg(test)]
+mod tests {
+    use bazaar_runtime::storage::data_dir::{DataDir, MARKER};
+
+    use super::*;
+
+    #[test]
+    fn a_marker_is_lost_only_if_the_files_of_a_replica_are_there_without_it() {
+        let directory = tempfile::tempdir().unwrap();
+        let data = directory.path();
+        drop(DataDir::open(data, DATA_KIND, DATA_FORMAT).unwrap());
+        [IDENTITY_FILE, SYNC_MARK_FILE].iter().for_each(|file| fs::write(data.join(file), "").unwrap());
+        assert!(!has_lost_marker(data));
+        fs::remove_file(data.join(MARKER)).unwrap();
+        assert!(has_lost_marker(data));
+        fs::remove_file(data.join(SYNC_MARK_FILE)).unwrap();
+        assert!(!has_lost_marker(data));
+    }
+
+    #[test]
+    fn corruption_is_recorded_for_one_part_and_different_orders_for_both() {
+        let data = tempfile::tempdir().unwrap();
+        let recorded = || [Part::Log, Part::State].map(|part| recorded_fault(data.path(), part).unwrap());
+        let [of_log, of_state] = ["a bit of the log", "a bit of the state"].map(Fault::corrupt);
+        record_fault(data.path(), Part::State, &of_state).unwrap();
+        assert_eq!(recorded(), [None, Some(of_state.clone())]);
+        record_fault(data.path(), Part::Log, &of_log).unwrap();
+        assert_eq!(recorded(), [Some(of_log), Some(of_state)]);
+        let diverged = Fault::new(FaultKind::Diverged, "other orders");
+        record_fault(data.path(), Part::State, &diverged).unwrap();
+        assert_eq!(recorded(), [Some(diverged.clone()), Some(diverged)]);
+    }
+
+    #[test]
+    fn a_record_that_cannot_be_read_does_not_count_as_absent() {
+        let data = tempfile::tempdir().unwrap();
+        let file = data.path().join(REASON_FILE);
+        fs::create_dir(&file).unwrap();
+        let error = recorded_fault(data.path(), Part::Log).unwrap_err();
+        assert_eq!(error.to_string(), format!("cannot read {}", file.display()));
+    }
+
+    #[test]
+    fn each_repair_gets_its_own_directory_until_the_limit_is_reached() {
+        let data = tempfile::tempdir().unwrap();
+        for number in 1..=REPAIRS_MAX {
+            let copy = data.path().join(format!("corrupt-{number}"));
+            // An interrupted repair has created it.
+            fs::create_dir(&copy).unwrap();
+            assert_eq!((&free_copy_directory(data.path()).unwrap(), copies(data.path())), (&copy, number - 1));
+            fs::write(copy.join(REASON_FILE), "").unwrap();
+        }
+        let error = free_copy_directory(data.path()).unwrap_err().to_string();
+        assert!(error.starts_with("it has already been repaired 3 times; check the disk"), "{error}");
+    }
+}

@@ -272,6 +272,7 @@ fn role_change(before: &ReplicaStatus, after: &ReplicaStatus) -> Option<EventDet
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::raft::log_store::test_entries::log_id;
 
     /// Waits for the writer thread.
     fn wait_until(holds: impl Fn() -> bool) {
@@ -294,11 +295,10 @@ mod tests {
         wait_until(|| holds(fs::read_to_string(directory.join(EVENTS_FILE)).unwrap_or_default().lines().count()));
     }
 
-    #[test]
-    fn a_candidacy_is_recorded_however_short_it_was() {
-        let status = |role, term| ReplicaStatus {
+    fn status(role: Role, term: u64, leader: Option<u64>) -> ReplicaStatus {
+        ReplicaStatus {
             role,
-            leader: None,
+            leader,
             term,
             own_term_applied: false,
             quorum_ack: None,
@@ -306,12 +306,67 @@ mod tests {
             committed: None,
             applied: None,
             snapshot: None,
-        };
-        let leader = status(Role::Leader, 2);
-        assert_eq!(describe(&status(Role::Candidate, 2), &leader), [EventDetails::Elected]);
-        for before in [Role::Follower, Role::Candidate, Role::Leader] {
-            assert_eq!(describe(&status(before, 1), &leader), [EventDetails::StoodForElection, EventDetails::Elected]);
         }
+    }
+
+    #[test]
+    fn a_candidacy_is_recorded_however_short_it_was() {
+        let leader = status(Role::Leader, 2, None);
+        assert_eq!(describe(&status(Role::Candidate, 2, None), &leader), [EventDetails::Elected]);
+        for before in [Role::Follower, Role::Candidate, Role::Leader] {
+            assert_eq!(
+                describe(&status(before, 1, None), &leader),
+                [EventDetails::StoodForElection, EventDetails::Elected]
+            );
+        }
+    }
+
+    #[test]
+    fn each_change_of_the_status_is_one_event() {
+        use EventDetails::{BecameLearner, LeaderChanged, Ready, Snapshot, SteppedDown, StoodForElection};
+        let follower = |term, leader| status(Role::Follower, term, leader);
+        let candidate = |term| status(Role::Candidate, term, None);
+        let leader = || status(Role::Leader, 1, Some(1));
+        let with_snapshot = |index| ReplicaStatus { snapshot: Some(log_id(1, index)), ..leader() };
+        for (before, after, expected) in [
+            (follower(1, Some(2)), candidate(2), Some(StoodForElection)),
+            (candidate(2), candidate(3), Some(StoodForElection)),
+            (candidate(2), follower(2, Some(3)), Some(LeaderChanged { leader: Some(3) })),
+            (leader(), follower(2, Some(3)), Some(SteppedDown { successor: Some(3) })),
+            (follower(1, Some(2)), status(Role::Learner, 1, Some(2)), Some(BecameLearner)),
+            (follower(1, None), follower(1, Some(2)), Some(LeaderChanged { leader: Some(2) })),
+            (follower(1, Some(2)), follower(2, Some(2)), Some(LeaderChanged { leader: Some(2) })),
+            (follower(1, Some(2)), follower(2, None), Some(LeaderChanged { leader: None })),
+            (follower(1, None), follower(2, None), None),
+            (status(Role::Leader, 1, None), leader(), None),
+            (leader(), ReplicaStatus { own_term_applied: true, ..leader() }, Some(Ready)),
+            (with_snapshot(5), with_snapshot(9), Some(Snapshot { index: 9 })),
+        ] {
+            assert_eq!(describe(&before, &after), Vec::from_iter(expected), "{before:?} to {after:?}");
+            assert_eq!(describe(&after, &after), [], "{after:?}");
+        }
+    }
+
+    #[test]
+    fn only_some_events_record_the_log_and_a_brief_has_the_newest_in_one_line_each() {
+        let directory = tempfile::tempdir().unwrap();
+        let events = Events::open(directory.path());
+        let log = || RecordedLog { last: Some(7), ..RecordedLog::default() };
+        events.record_logs(log);
+        events.note(1, EventDetails::Elected);
+        events.note(2, EventDetails::Stopping);
+        assert_eq!(Vec::from_iter(events.all().into_iter().map(|event| event.log)), [Some(log()), None]);
+
+        let fits = "word ".repeat(12) + "é";
+        assert_eq!(fits.len(), BRIEF_BYTES_MAX);
+        for (term, what) in (3..).zip([fits.clone(), format!("{fits}s"), "é".repeat(40), "short".into()]) {
+            push(&mut events.ring.lock(), RaftEvent { what, ..RaftEvent::new(0, term, EventDetails::Other) });
+        }
+        let cut = ["word ".repeat(11) + "...", "é".repeat(29) + " ..."];
+        let (terms, texts): (Vec<_>, Vec<_>) = events.brief().into_iter().map(|event| (event.term, event.what)).unzip();
+        assert_eq!(terms, [2, 3, 4, 5, 6]);
+        assert_eq!(texts[1..], [&fits[..], &cut[0][..], &cut[1][..], "short"]);
+        close(events);
     }
 
     #[test]

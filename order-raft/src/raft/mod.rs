@@ -49,5 +49,7 @@ pub mod ports;
 pub mod problems;
 pub(crate) mod records;
 pub mod status;
+#[cfg(test)]
+pub(crate) mod test_options;
 pub mod types;
 pub(crate) mod waits;

@@ -118,11 +118,10 @@ pub(crate) fn voters(members: &StoredMembership, ports: &ConfiguredPorts) -> Vec
 
 #[cfg(test)]
 mod tests {
-    use std::time::{Duration, Instant};
+    use std::time::Duration;
 
-    use bazaar_protocol::{ErrorKind, api::Role};
-
-    use super::ReplicaStatus;
+    use super::*;
+    use crate::raft::log_store::test_entries::log_id;
 
     fn leader(now: Instant) -> ReplicaStatus {
         ReplicaStatus {
@@ -142,6 +141,7 @@ mod tests {
     fn a_leader_with_a_recent_quorum_and_an_applied_entry_of_its_term_accepts_trades() {
         let now = Instant::now();
         assert_eq!(leader(now).admit(600, now), Ok(()));
+        assert_eq!(leader(now).admit(600, now + Duration::from_millis(600)), Ok(()));
     }
 
     #[test]
@@ -156,7 +156,7 @@ mod tests {
     fn a_leader_that_has_not_applied_an_entry_of_its_own_term_is_not_ready() {
         let now = Instant::now();
         let elected = ReplicaStatus { own_term_applied: false, ..leader(now) };
-        let bazaar_protocol::ApiError { kind, message, .. } = elected.admit(600, now).unwrap_err();
+        let ApiError { kind, message, .. } = elected.admit(600, now + Duration::from_millis(600)).unwrap_err();
         assert_eq!((kind, message.as_str()), (ErrorKind::NoLeader, "the new leader is not ready yet; try again"));
     }
 
@@ -166,5 +166,28 @@ mod tests {
         let follower = ReplicaStatus { role: Role::Follower, leader: Some(3), ..leader(now) };
         let refused = follower.admit(600, now).unwrap_err();
         assert_eq!((refused.kind, refused.leader), (ErrorKind::NotLeader, Some(3)));
+    }
+
+    #[test]
+    fn a_leader_is_established_and_ready_only_with_an_entry_of_its_own_term() {
+        let id = RaftId::initial(1);
+        for (state, role, committed_term, applied_term, own_term_applied, established) in [
+            (ServerState::Leader, Role::Leader, 3, 3, false, None),
+            (ServerState::Leader, Role::Leader, 4, 3, false, Some(id)),
+            (ServerState::Leader, Role::Leader, 4, 4, true, Some(id)),
+            (ServerState::Follower, Role::Follower, 4, 4, false, Some(id)),
+            (ServerState::Candidate, Role::Candidate, 3, 3, false, None),
+            (ServerState::Learner, Role::Learner, 4, 4, false, Some(id)),
+        ] {
+            let [committed, applied, snapshot] =
+                [log_id(committed_term, 8), log_id(applied_term, 7), log_id(2, 5)].map(Some);
+            let mut metrics = RaftMetrics::new_initial(id);
+            (metrics.state, metrics.current_term, metrics.current_leader) = (state, 4, Some(id));
+            (metrics.local_committed, metrics.last_applied, metrics.snapshot) = (committed, applied, snapshot);
+            metrics.last_log_index = Some(9);
+            let now = Instant::now();
+            let expected = ReplicaStatus { role, own_term_applied, committed, applied, snapshot, ..leader(now) };
+            assert_eq!((ReplicaStatus::of(&metrics, Some(now)), established_leader(&metrics)), (expected, established));
+        }
     }
 }

@@ -140,4 +140,11 @@ mod tests {
         let newer = LogCommand::encode(&Command { version: version::NEWEST + 1, ..command });
         assert!(matches!(newer.decode(), Err(codec::DecodeError::Version { .. })));
     }
+
+    #[test]
+    fn commands_with_different_bytes_differ() {
+        let command = |bytes: &'static str| LogCommand { bytes: bytes.into(), context: None };
+        assert_eq!(command("a"), command("a"));
+        assert_ne!(command("a"), command("b"));
+    }
 }

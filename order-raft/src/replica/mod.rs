@@ -5,6 +5,8 @@
 
 mod health;
 pub(crate) mod start;
+#[cfg(test)]
+mod tests;
 
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
 

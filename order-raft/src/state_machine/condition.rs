@@ -150,7 +150,10 @@ impl Lag {
 
 #[cfg(test)]
 mod tests {
+    use bazaar_shop::Command;
+
     use super::*;
+    use crate::state_machine::tests::{apply, listing, open_for_tasks};
 
     #[test]
     fn a_follower_keeps_up_while_it_applies_and_not_while_it_only_hears_heartbeats() {
@@ -169,5 +172,31 @@ mod tests {
         assert!(step(10, 100, 99) && !step(11, 100, 99) && !step(20, 100, 99), "a single entry is stuck");
         step(21, 100, 100);
         assert!(step(22, 100, 100));
+        assert!(progress.keeps_up(at(21) + STALL_MAX));
+    }
+
+    #[test]
+    fn a_follower_lacks_a_committed_entry_until_it_has_applied_it() {
+        let condition = Condition::new(open_for_tasks().1);
+        assert!(!condition.lacks_committed_entries());
+        condition.record_leader_commit(1);
+        assert!(condition.lacks_committed_entries() && !condition.keeps_up());
+        apply(&condition.state, 1, &Command::new(vec![listing("A", 1)]));
+        assert!(!condition.lacks_committed_entries());
+    }
+
+    #[test]
+    fn a_corrupt_state_comes_before_a_corrupt_log_and_a_failed_read_is_not_repaired_at_once() {
+        let condition = Condition::new(open_for_tasks().1);
+        let flags = || [condition.is_corrupt(), condition.is_unreadable(), condition.is_full()];
+        let faults = || [condition.corruption(), condition.due_repair(&RaftTuning::default())];
+        assert_eq!((flags(), faults()), ([false; 3], [None, None]));
+        let [wrong, unreadable] = [Fault::corrupt("a bit"), Fault::unreadable("1.sst".as_ref(), "EIO")];
+        condition.corruption_in(Part::Log).note(wrong.clone());
+        let of_log = Some((Part::Log, wrong));
+        assert_eq!((flags(), faults()), ([true, false, false], [of_log.clone(), of_log.clone()]));
+        condition.corruption_in(Part::State).note(unreadable.clone());
+        *condition.room.lock() = Room::Reserve;
+        assert_eq!((flags(), faults()), ([true; 3], [Some((Part::State, unreadable)), of_log]));
     }
 }

@@ -163,6 +163,8 @@ mod tests {
         assert_eq!(after(&recent, 4, 100), Some((vec![change(0, 1, 4)], 9)));
         assert_eq!(after(&recent, 5, 100), Some((vec![change(0, 2, 4)], 9)));
         assert_eq!(after(&recent, 9, 100), Some((vec![], 9)));
+        assert_eq!(after(&recent, 12, 100), Some((vec![], 12)), "a range never ends before it starts");
+        assert_eq!((recent.entries.len(), recent.checksum_at(10)), (2, None));
     }
 
     #[test]
@@ -187,5 +189,25 @@ mod tests {
             [None, Some(checksum), Some(Default::default())]
         );
         assert_eq!(after(&recent, 11, 100), Some((vec![change(0, 2, 3)], 12)));
+    }
+
+    #[test]
+    fn entries_are_kept_up_to_the_limit_and_the_newest_one_whatever_its_size() {
+        let mut recent = RecentChanges::starting_at(0, StocksChecksum::default());
+        let changes = vec![change(0, 1, 2); RECENT_CHANGES_MAX + 1];
+        let sizes = [RECENT_CHANGES_MAX - 1, 1, 1, RECENT_CHANGES_MAX + 1];
+        for ((index, size), oldest) in (1..).zip(sizes).zip([1, 1, 2, 4]) {
+            recent.extend([entry(index, &changes[..size])], index);
+            assert_eq!((1..=index).find(|index| recent.changes_at(*index).is_some()), Some(oldest));
+        }
+    }
+
+    #[test]
+    fn a_range_names_the_requests_that_led_to_it() {
+        let mut recent = RecentChanges::starting_at(0, StocksChecksum::default());
+        let context = Arc::new(RequestContext::of(bazaar_runtime::RequestId::fresh()));
+        let proposed = RecentEntry { context: Some(Arc::clone(&context)), ..entry(1, &[change(0, 1, 2)]) };
+        recent.extend([proposed, entry(2, &[change(0, 2, 3)])], 2);
+        assert!(matches!(&recent.after(0, 9).unwrap().contexts[..], [only] if Arc::ptr_eq(only, &context)));
     }
 }

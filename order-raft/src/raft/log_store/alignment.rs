@@ -98,4 +98,23 @@ mod tests {
         let expected = Fault::new(FaultKind::Diverged, "its state contradicts entry 2 of its log, which is committed");
         assert_eq!(Fault::from(after_alignment(log_id(3, 2)).unwrap_err()), expected);
     }
+
+    #[test]
+    fn a_log_keeps_its_vote_and_is_left_alone_if_it_has_purged_the_last_entry_of_the_state() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut log = LogStore::open(&directory.path().join("raft"), |fault| panic!("{fault}")).unwrap();
+        let vote = Vote::new(3, RaftId::initial(2));
+        block_on(log.save_vote(&vote)).unwrap();
+        for last in [log_id(2, 4), log_id(3, 9)] {
+            block_on(log.continue_after(last, RaftId::initial(1))).unwrap();
+            assert_eq!((log.bounds().purged, log.vote()), (Some(last), Some(vote)));
+        }
+        block_on(log.append([blank(3, 10)], IOFlushed::noop())).unwrap();
+        block_on(log.save_committed(Some(log_id(3, 10)))).unwrap();
+        let bounds = log.bounds();
+        for last in [log_id(2, 4), log_id(3, 9)] {
+            block_on(log.continue_after(last, RaftId::initial(1))).unwrap();
+            assert_eq!(log.bounds(), bounds);
+        }
+    }
 }

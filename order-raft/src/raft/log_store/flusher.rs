@@ -279,4 +279,36 @@ mod tests {
         run(&waiters, &Fatal::new(|fault| panic!("{fault}")), |_| Ok(()));
         assert!(completed.try_iter().eq((0..count).map(|number| (number, true))));
     }
+
+    #[test]
+    fn only_the_first_failure_is_reported() {
+        let (report, reported) = mpsc::channel();
+        let fatal = Fatal::new(move |fault| report.send(fault).unwrap());
+        let first = Fault::corrupt("first");
+        for fault in [first.clone(), Fault::corrupt("second")] {
+            assert_eq!(Fault::from(fatal.report(fault)), first);
+        }
+        assert_eq!(Vec::from_iter(reported.try_iter()), [first]);
+    }
+
+    #[test]
+    fn a_last_sync_follows_the_last_waiter() {
+        let (queue, waiters) = mpsc::channel::<Waiter>();
+        queue.send(Box::new(drop)).unwrap();
+        drop(queue);
+        let mut are_last = Vec::new();
+        run(&waiters, &Fatal::new(|fault| panic!("{fault}")), |is_last| {
+            are_last.push(is_last);
+            Ok(())
+        });
+        assert_eq!(are_last, [false, true]);
+    }
+
+    #[test]
+    fn a_waiter_fails_if_the_thread_has_stopped() {
+        let flusher = Flusher { waiters: Some(mpsc::sync_channel(1).0), thread: None };
+        let (complete, completed) = mpsc::channel();
+        flusher.submit(Box::new(move |result| complete.send(result).unwrap()));
+        assert_eq!(completed.try_recv().unwrap().unwrap_err().to_string(), "the Raft log flusher thread has stopped");
+    }
 }

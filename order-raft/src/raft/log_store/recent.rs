@@ -112,6 +112,7 @@ mod tests {
         assert_eq!(indexes(&recent.range(6, 8, usize::MAX).unwrap()), [6, 7]);
         assert!(recent.range(4, 8, usize::MAX).is_none());
         assert!(recent.range(8, 11, usize::MAX).is_none());
+        assert!(recent.range(7, 7, usize::MAX).is_none());
         assert!(RecentEntries::default().range(0, 1, usize::MAX).is_none());
     }
 
@@ -119,12 +120,13 @@ mod tests {
     fn a_range_stops_at_the_byte_limit_but_has_at_least_one_entry() {
         let recent = filled(0..10);
         assert_eq!(indexes(&recent.range(2, 9, 35).unwrap()), [2, 3, 4]);
+        assert_eq!(indexes(&recent.range(2, 9, 30).unwrap()), [2, 3, 4]);
         assert_eq!(indexes(&recent.range(2, 9, 1).unwrap()), [2]);
     }
 
     #[test]
     fn the_oldest_entries_are_removed_when_a_limit_is_exceeded() {
-        let mut by_bytes = RecentEntries::bounded(25, 100);
+        let mut by_bytes = RecentEntries::bounded(20, 100);
         let mut by_count = RecentEntries::bounded(1_000, 3);
         for index in 0..10 {
             by_bytes.push(blank(1, index), 10);

@@ -211,4 +211,16 @@ mod tests {
         drop(DataDir::open(other.path(), "catalog", 1).unwrap());
         assert!(refused(other.path()).contains("catalog format 1"));
     }
+
+    #[test]
+    fn what_the_state_has_applied_is_committed_and_its_error_is_shown() {
+        let directory = replica();
+        let read = |applied: fn(&Path) -> Result<Option<LogId>>| {
+            let log = super::read(directory.path(), None, 1, applied).unwrap();
+            (log.applied.map(|last| last.index), log.committed.map(|last| last.index), log.corruption)
+        };
+        assert_eq!(read(|_| Ok(Some(log_id(2, 5)))), (Some(5), Some(8), None));
+        assert_eq!(read(|_| Ok(Some(log_id(3, 9)))), (Some(9), Some(9), None));
+        assert_eq!(read(|_| anyhow::bail!("a bit")), (None, Some(8), Some("cannot read the state: a bit".into())));
+    }
 }

@@ -230,19 +230,27 @@ mod tests {
     use super::*;
     use crate::raft::log_store::test_entries::log_id;
 
+    fn mark(term: u64, last_term: u64, index: u64) -> SyncMark {
+        SyncMark { term, last: Some(log_id(last_term, index)) }
+    }
+
+    fn mark_file(file: File, written: SyncMark, synced_at: Instant) -> MarkFile {
+        let (written, synced_at) = (Mutex::new(written), Mutex::new(synced_at));
+        MarkFile { file, log: "data/raft".into(), written, synced_at, sync_times: Mutex::default() }
+    }
+
+    /// A file that accepts every write and fails every sync, so that a test can see whether one happens.
+    #[cfg(target_os = "linux")]
+    fn unsyncable() -> File {
+        File::options().write(true).open("/dev/null").unwrap()
+    }
+
     #[test]
     #[cfg(target_os = "linux")]
     fn a_write_that_cannot_read_its_page_is_a_failed_read() {
         // Any access to address 0 fails with EIO.
         let file = File::options().write(true).open("/proc/self/mem").unwrap();
-        let synced_at = Mutex::new(Instant::now());
-        let mark = MarkFile {
-            file,
-            log: "data/raft".into(),
-            written: Mutex::default(),
-            synced_at,
-            sync_times: Mutex::default(),
-        };
+        let mark = mark_file(file, SyncMark::default(), Instant::now());
         let fault = Fault::from(mark.overwrite(SyncMark::default()).unwrap_err());
         assert_eq!(fault.kind, FaultKind::Unreadable(Path::new("data/synced").into()));
     }
@@ -258,5 +266,103 @@ mod tests {
             assert_eq!((SyncMark::decode(&flipped), SyncMark::decode(&bytes[..bit / 8])), (None, None), "bit {bit}");
         }
         assert_eq!(SyncMark::decode(&[0; FILE_BYTES]), None);
+    }
+
+    #[test]
+    fn a_log_is_incomplete_with_an_older_vote_an_older_last_entry_or_fewer_entries() {
+        let lacks = |end: &str| Some(format!("it ends with {end}, but was synced up to entry 7 of term 2"));
+        for (found, expected) in [
+            (mark(3, 2, 7), None),
+            (mark(4, 3, 8), None),
+            (mark(3, 2, 6), lacks("entry 6 of term 2")),
+            (mark(3, 1, 9), lacks("entry 9 of term 1")),
+            (mark(3, 3, 6), lacks("entry 6 of term 3")),
+            (SyncMark { term: 3, last: None }, lacks("no entry")),
+            (mark(2, 2, 7), Some("its vote is for term 2, but a vote for term 3 was synced".into())),
+        ] {
+            assert_eq!(mark(3, 2, 7).missing_from(&found), expected);
+        }
+    }
+
+    #[test]
+    fn a_file_is_of_a_newer_release_only_if_its_size_and_checksum_are_right() {
+        let directory = tempfile::tempdir().unwrap();
+        let unknown = |length: usize| {
+            let bytes = vec![0xee; length];
+            [&checksum_of(&bytes)[..], &bytes[CHECKSUM_BYTES..]].concat()
+        };
+        for (bytes, kind, reason) in [
+            (unknown(FILE_BYTES), FaultKind::Incompatible, "has an unknown format"),
+            (unknown(FILE_BYTES - 1), FaultKind::Corrupt, "has an invalid checksum"),
+            (vec![0xee; FILE_BYTES], FaultKind::Corrupt, "has an invalid checksum"),
+            (Vec::new(), FaultKind::Corrupt, "has an invalid checksum"),
+        ] {
+            fs::write(directory.path().join(SYNC_MARK_FILE), bytes).unwrap();
+            let fault = Fault::from(SyncMark::read(&directory.path().join("raft")).unwrap_err());
+            assert!(fault.kind == kind && fault.message.ends_with(reason), "{fault:?}");
+        }
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn a_write_waits_for_the_disk_only_if_it_lowers_the_mark_or_is_the_last() {
+        for (index, is_last, is_synced) in [(8, false, false), (7, false, false), (6, false, true), (8, true, true)] {
+            let shared = Arc::new(mark_file(unsyncable(), mark(2, 2, 7), Instant::now()));
+            let file = SyncMarkFile { shared, _keeps_syncing: mpsc::channel().0 };
+            let error = file.write(mark(2, 2, index), is_last).err().map(|error| error.kind());
+            assert_eq!(error, is_synced.then_some(io::ErrorKind::InvalidInput), "entry {index}, last: {is_last}");
+        }
+    }
+
+    #[test]
+    fn a_single_slow_sync_does_not_count_as_the_latency() {
+        let shared = Arc::new(mark_file(tempfile::tempfile().unwrap(), SyncMark::default(), Instant::now()));
+        let file = SyncMarkFile { shared, _keeps_syncing: mpsc::channel().0 };
+        for millis in [[3, 900], [900, 3]] {
+            *file.shared.sync_times.lock() = millis.map(Duration::from_millis);
+            assert_eq!(file.sync_time(), Duration::from_millis(3));
+        }
+    }
+
+    /// Runs the background thread until it has begun a round. `synced` is the mark that it has synced last.
+    fn run_a_round(file: &MarkFile, synced: SyncMark) -> Result<(), Fault> {
+        use crate::raft::log_store::{database::Database, padding::has_records};
+
+        let directory = tempfile::tempdir().unwrap();
+        let db = Arc::new(Database::open(directory.path()).unwrap());
+        let files = FileWatch::new(&db);
+        let (keeps_syncing, dropped) = mpsc::channel();
+        thread::scope(|scope| {
+            let syncing = scope.spawn(move || file.keep_synced(synced, files, &dropped));
+            // A round begins with padding the write-ahead file.
+            let deadline = Instant::now() + Duration::from_secs(60);
+            while !has_records(directory.path()).unwrap() && Instant::now() < deadline {
+                thread::sleep(Duration::from_millis(1));
+            }
+            drop(keeps_syncing);
+            assert!(has_records(directory.path()).unwrap(), "no round has begun");
+            syncing.join().unwrap()
+        })
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn the_background_thread_syncs_a_mark_as_soon_as_it_has_changed() {
+        // However slow the machine is, the disk does not count as idle.
+        let file = mark_file(unsyncable(), mark(2, 2, 7), Instant::now() + Duration::from_secs(3_600));
+        assert_eq!(run_a_round(&file, mark(2, 2, 7)), Ok(()));
+        let fault = run_a_round(&file, mark(2, 2, 6)).unwrap_err();
+        assert!(fault.message.starts_with("cannot sync the Raft log in data/raft: "), "{fault}");
+    }
+
+    #[test]
+    fn the_background_thread_tests_an_idle_disk_with_a_write_and_times_its_sync() {
+        let stored = tempfile::NamedTempFile::new().unwrap();
+        let start = Instant::now();
+        let file = mark_file(stored.reopen().unwrap(), mark(2, 2, 7), start - IDLE_SYNC_EVERY);
+        *file.sync_times.lock() = [Duration::MAX; 2];
+        run_a_round(&file, mark(2, 2, 7)).unwrap();
+        assert_eq!(SyncMark::decode(&fs::read(stored.path()).unwrap()), Some(mark(2, 2, 7)));
+        assert!(*file.synced_at.lock() > start && file.sync_times.lock()[1] < Duration::MAX);
     }
 }

@@ -12,7 +12,7 @@ use std::{
 
 use bazaar_shop::{
     Operation,
-    operation::{Actor, Return},
+    operation::{Actor, NewBasket, Return},
 };
 use rocksdb::perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats};
 use tempfile::TempDir;
@@ -246,4 +246,44 @@ fn each_row_that_a_query_reads_is_progress() {
         let _hung = hang(&state.waits);
         assert!(read() && state.waits.longest() < AGES, "{number}");
     }
+}
+
+/// Apply holds the lock of the state, so a read of its own would hold up every request.
+#[test]
+fn apply_finds_all_its_records_loaded_and_a_retry_loads_only_its_outcome() {
+    let (_directory, state) = open();
+    let is_retry = Arc::new(AtomicBool::new(false));
+    let retries = Arc::clone(&is_retry);
+    let unexpected = Arc::new(Mutex::new(Vec::new()));
+    let noted = Arc::clone(&unexpected);
+    state.intercept(move |access| {
+        let is_row = matches!(access, Access::Read { family: families::ROWS | families::ORDERS, .. });
+        if access == Access::NotLoaded || (is_row && retries.load(Ordering::SeqCst)) {
+            noted.lock().push(format!("{access:?}"));
+        }
+        Ok(())
+    });
+    let run = |command: Command| {
+        apply(&state, state.applied_index() + 1, &command);
+        state.flush_db().unwrap();
+        assert_eq!(*unexpected.lock(), [""; 0], "{command:?}");
+    };
+    let log = shown::log();
+    log.iter().for_each(|operation| run(Command::new(vec![operation.clone()])));
+    let Operation::Basket(hold) = log[5].clone() else { panic!("{:?}", log[5]) };
+    run(Command::new(vec![Operation::Basket(NewBasket { key: key("expires"), ..hold })]));
+    assert_eq!(state.open_holds(), 1);
+    run(Command { time: Timestamp::from_millis(60_000), ..Command::new(Vec::<Operation>::new()) });
+    assert_eq!(state.open_holds(), 0);
+    is_retry.store(true, Ordering::SeqCst);
+    run(Command::new(log));
+}
+
+#[tokio::test]
+async fn the_index_is_never_extended_on_the_runtime_thread() {
+    readers::never_run_out_of_time();
+    let (_directory, state) = open();
+    let indexing = Arc::clone(&state);
+    let threads = state.query_readers.run(1, move |_| indexing.extend_index().map(|_| thread::current().id())).await;
+    assert_ne!(threads.unwrap(), [thread::current().id()]);
 }

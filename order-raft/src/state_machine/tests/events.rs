@@ -77,6 +77,11 @@ fn a_search_by_time_misses_no_event_when_times_fall() {
         let expected: Vec<u64> = events.iter().skip_while(|event| event.time() < since).map(|it| it.number()).collect();
         assert_eq!(page(&shop, FindEvents { since: Some(since), ..all() }).0, expected, "{since}");
     }
+    // Event 12 is the next peak, but was applied during the read.
+    let find = FindEvents { since: Some(Timestamp::from_millis(60)), ..all() };
+    let end = Progress { events: 5, orders: 0 };
+    let found = feed::find(&shop.state.flush_db().unwrap(), &shop.state.index, &find, end).unwrap();
+    assert_eq!((found.events, found.previous_time), (Vec::new(), Some(Timestamp::from_millis(20))));
 }
 
 #[test]
@@ -87,4 +92,20 @@ fn a_page_leaves_out_the_events_that_are_applied_during_the_read() {
     let find = |query| numbers(&feed::find(&db, &shop.state.index, &query, end).unwrap());
     assert_eq!(find(all()), [1, 2, 3, 4, 5, 6]);
     assert_eq!(find(FindEvents { name: Some(name("A")), ..all() }), [1, 3, 5, 6]);
+}
+
+#[test]
+fn a_page_has_the_time_of_the_event_before_it() {
+    let shop = shop_with_eleven_events();
+    let previous_time = |after| query(&shop.state, FindEvents { after, ..all() }).0.previous_time.map(|it| it.millis());
+    assert_eq!([0, 5, 6, 11, 12].map(previous_time), [None, Some(1_000), Some(2_000), Some(3_000), Some(3_000)]);
+}
+
+#[test]
+fn the_events_of_an_account_are_found_without_the_index_too() {
+    let shop = shop_with_eleven_events();
+    let far_ahead = Progress { events: index::LAG_ORDERS_MAX + 1, orders: 6 };
+    let find = FindEvents { account: "ann".parse().ok().into(), ..all() };
+    let found = feed::find(&shop.state.flush_db().unwrap(), &shop.state.index, &find, far_ahead).unwrap();
+    assert_eq!(numbers(&found), [3, 5, 6, 8, 9, 11]);
 }

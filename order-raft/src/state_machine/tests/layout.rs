@@ -56,3 +56,12 @@ proptest! {
         prop_assert!(db.orders_after(u64::MAX, 1).unwrap().is_empty());
     }
 }
+
+#[test]
+fn a_group_shares_a_row_only_up_to_4_096_bytes() {
+    for (extra_bytes, rows) in [(0, 1), (1, 16)] {
+        let record = |number| vec![0; 256 + if number == 1 { extra_bytes } else { 0 }];
+        let order = |number| bazaar_shop::apply::NewOrder { number, log_index: 1, record: record(number) };
+        assert_eq!(order_rows::pack(&Vec::from_iter((1..=GROUP_ORDERS).map(order))).count(), rows);
+    }
+}

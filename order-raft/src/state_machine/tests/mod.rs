@@ -2,14 +2,18 @@
 
 mod audit;
 mod baskets;
+mod checkpoints;
 pub(crate) mod cold;
 mod costs;
+mod damage;
 mod events;
 mod layout;
 mod limits;
+mod queries;
 mod shop;
 pub(crate) mod shown;
 mod storage;
+mod tuning;
 
 use std::{cell::RefCell, collections::BTreeMap, ops::Bound, path::PathBuf, sync::LazyLock};
 

@@ -57,7 +57,7 @@ pub(crate) fn queries() -> Vec<Query> {
 }
 
 /// One operation per entry.
-fn log() -> Vec<Operation> {
+pub(super) fn log() -> Vec<Operation> {
     let account = || "ann".parse().ok();
     let basket = |text, quantity| {
         Operation::Basket(NewBasket {

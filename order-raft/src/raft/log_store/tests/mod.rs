@@ -1,5 +1,7 @@
 //! Log store tests against a real database.
 
+mod damage;
+mod memory;
 mod power;
 mod write_order;
 
@@ -122,6 +124,8 @@ async fn after_a_purge_past_the_end_the_log_continues_there() {
     append(&mut log, (0..10).map(|index| blank(1, index))).await;
     log.purge(log_id(2, 20)).await.unwrap();
     assert_eq!(log.get_log_state().await.unwrap().last_log_id, Some(log_id(2, 20)));
+    log.flushed().await.unwrap();
+    assert_eq!(salvaged::synced_end(&path(&directory)), Some(log_id(2, 20)));
     append(&mut log, [blank(2, 21)]).await;
     drop(log);
 
@@ -190,6 +194,8 @@ async fn an_entry_that_would_leave_a_gap_is_rejected() {
     append(&mut log, (0..3).map(|index| blank(1, index))).await;
     let error = log.append([blank(1, 4)], IOFlushed::noop()).await.unwrap_err();
     assert!(error.to_string().contains("entry 3 must be appended next, not entry 4"), "{error}");
+    let error = log.append([blank(1, 3), blank(1, 3)], IOFlushed::noop()).await.unwrap_err();
+    assert!(error.to_string().contains("entry 4 must be appended next, not entry 3"), "{error}");
     assert_eq!(indexes(&all(&mut log).await), [0, 1, 2]);
 }
 
@@ -380,6 +386,8 @@ async fn the_sync_mark_fits_the_log_before_and_after_entries_are_removed() {
     let directory = TempDir::new().unwrap();
     let mut log = open(&directory);
     append(&mut log, [blank(1, 0), blank(5, 1), blank(5, 2)]).await;
+    log.lower_mark(Some(log_id(5, 9))).await.unwrap();
+    check_complete(&log.db).unwrap();
     log.truncate_after(Some(log_id(5, 1))).await.unwrap();
     check_complete(&log.db).unwrap();
     log.purge(log_id(3, 7)).await.unwrap();

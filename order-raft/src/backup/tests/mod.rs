@@ -1,5 +1,8 @@
 //! Tests the two steps of a restore on one replica: the upload and the switch.
 
+mod replacement;
+mod restore;
+
 use std::{
     fs,
     io::Read,
@@ -54,9 +57,15 @@ struct Backup {
 
 impl Backup {
     fn take() -> Self {
+        Self::take_after(|_| {})
+    }
+
+    /// A backup of a state that `alter` has changed.
+    fn take_after(alter: impl FnOnce(&StateDb)) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let db = StateDb::open(&directory.path().join("db"), Faults::new(None)).unwrap();
         trade(&db);
+        alter(&db);
         let checkpoint = SnapshotDir { path: directory.path().join("checkpoint") };
         db.checkpoint(&checkpoint.path).unwrap();
         fs::create_dir(directory.path().join("data")).unwrap();
@@ -75,10 +84,14 @@ impl Backup {
         bytes
     }
 
+    fn upload(&self, manifest: &Manifest) -> anyhow::Result<Upload> {
+        upload::receive(&self.data(), Reader::open(&self.bytes(manifest)[..]).unwrap())?;
+        Ok(upload::stored(&self.data()).unwrap())
+    }
+
     /// Uploads the backup, and agrees to switch to it from the cluster `from`.
     fn begin_switch(&self, from: Option<&str>) -> RestorePlan {
-        upload::receive(&self.data(), Reader::open(&self.bytes(&self.manifest)[..]).unwrap()).unwrap();
-        let plan = plan("restored-2", &upload::stored(&self.data()).unwrap());
+        let plan = plan("restored-2", &self.upload(&self.manifest).unwrap());
         switch::begin(&self.data(), from.map(|id| id.parse().unwrap()), Some(plan.clone())).unwrap();
         plan
     }
@@ -120,6 +133,12 @@ fn trade(db: &StateDb) {
     }
 }
 
+/// Overwrites a record, which no log entry could do.
+pub(super) fn put(db: &StateDb, family: &str, key: &[u8], value: &impl serde::Serialize) {
+    db.db().put_cf(db.db().cf_handle(family).unwrap(), key, bazaar_shop::codec::encode(value)).unwrap();
+    db.save().unwrap();
+}
+
 pub(super) fn without_position(db: &StateDb) -> Vec<Row> {
     let mut rows = db.dump().unwrap();
     let before = rows.len();
@@ -156,6 +175,7 @@ fn a_replica_switches_only_with_consent_and_with_its_own_upload() {
         ("a lost disk and a second upload", None, Some(&later_upload), new, None, "p1:1", Err(MembershipConflict)),
         ("a racing restore", None, Some(&other_backup), new, None, "p1:1", Err(MembershipConflict)),
         ("another configuration", None, Some(&own), new, None, "elsewhere:1", Err(InvalidRequest)),
+        ("another member's address", None, Some(&own), new, None, "p2:1", Err(InvalidRequest)),
         ("a path as the id", None, Some(&own), Some("restored-/../x"), None, "p1:1", Err(InvalidRequest)),
         ("a replacement", Some("old"), None, None, Some("old"), "p1:1", Ok(true)),
         ("a replacement without consent", Some("old"), None, None, None, "p1:1", Err(WrongCluster)),
@@ -279,16 +299,19 @@ fn a_corrupt_forged_too_new_or_too_large_backup_is_refused_and_leaves_nothing_be
     let with = |manifest| backup.bytes(&manifest);
     let intact = || backup.manifest.clone();
     let huge = |name: &str| SnapshotFile { name: name.into(), bytes: u64::MAX, crc32: 0 };
+    let small = SnapshotFile { bytes: 1, ..huge("a") };
     for (bytes, reason) in [
         (whole[..whole.len() - 1].to_vec(), "truncated"),
         (flipped, "corrupt"),
         (with(Manifest { orders: ORDERS + 1, ..intact() }), "it has 30 orders"),
         (with(Manifest { digest: Digest::default().to_string(), ..intact() }), "it has 30 orders"),
         (with(Manifest { index: ORDERS, ..intact() }), "it ends at log index 31"),
+        (with(Manifest { term: TERM + 1, ..intact() }), "but its manifest says index 31, term 8"),
         (with(Manifest { data_format: DATA_FORMAT + 1, ..intact() }), "its data format is"),
         (with(Manifest { cluster_version: 0, ..intact() }), "but its manifest says 0"),
         (with(Manifest { files: Vec::new(), ..intact() }), "cannot read"),
         (with(Manifest { files: vec![huge("a"), huge("b")], ..intact() }), "not enough free space"),
+        (with(Manifest { files: vec![small, huge("b")], ..intact() }), "not enough free space"),
     ] {
         let error = upload::receive(&backup.data(), Reader::open(&bytes[..]).unwrap()).unwrap_err();
         assert!(format!("{error:#}").contains(reason), "expected '{reason}': {error:#}");

@@ -1,5 +1,8 @@
 //! Tests cluster recovery from synthetic data directories.
 
+mod files;
+mod history;
+
 use std::{collections::BTreeMap, os::unix::fs::MetadataExt as _, time::SystemTime};
 
 use bazaar_runtime::backup::read_archive;
@@ -13,9 +16,9 @@ use tempfile::TempDir;
 
 use super::*;
 use crate::{
-    backup::{manifest::check_content, tests::without_position},
+    backup::{manifest::check_content, replacement::rebuild, tests::without_position},
     raft::{
-        log_store::{LogOwner, LogStore, test_entries::log_id},
+        log_store::{LogBounds, LogOwner, LogStore, test_entries::log_id},
         records::tests::NEWER_RELEASES,
         types::{LogCommand, Member},
     },
@@ -84,7 +87,7 @@ impl Disks {
     fn write(&self, cluster: &str, id: RaftId, log: &Log, purged: Option<usize>) -> PathBuf {
         let root = TempDir::new_in(self.0.path()).unwrap().keep();
         drop(DataDir::open(&root, DATA_KIND, DATA_FORMAT).unwrap());
-        let mut store = LogStore::open(&root.join(LOG_DIRECTORY), |fault| panic!("{fault}")).unwrap();
+        let mut store = open_log(&root);
         block_on(store.claim(&LogOwner { cluster_id: cluster.parse().unwrap(), id })).unwrap();
         for entry in &log.0 {
             block_on(store.append([entry.clone()], IOFlushed::noop())).unwrap();
@@ -133,6 +136,11 @@ impl Disks {
     }
 }
 
+/// Opens the log of the data directory `data`.
+fn open_log(data: &Path) -> LogStore {
+    LogStore::open(&data.join(LOG_DIRECTORY), |fault| panic!("{fault}")).unwrap()
+}
+
 /// Each file's contents, hard link count and modification time.
 fn files(directory: &Path) -> BTreeMap<PathBuf, (Vec<u8>, u64, SystemTime)> {
     let mut all = BTreeMap::new();
@@ -174,6 +182,7 @@ fn one_survivor_gives_its_whole_log_and_stays_untouched() {
     let error = recover(slice::from_ref(&survivor), &disks.path("new"), false).unwrap_err().to_string();
     assert!(error.ends_with("already exists; choose another file"), "{error}");
     assert!(files(&survivor) == before);
+    assert_eq!(recovered.skipped, [""; 0]);
 }
 
 #[test]
@@ -238,7 +247,10 @@ fn files_that_were_set_aside_are_mentioned_and_count_as_corrupt() {
     fs::write(aside.join("CORRUPT"), "an old copy").unwrap();
     fs::remove_file(aside.join("LOCK")).unwrap();
     disks.refuses(&[&joining], "corrupt-2 holds earlier files");
-    assert!(!disks.recovers(&[&joining, &aside, &disks.replica(2, &Log::new())], &log).complete);
+    let recovered = disks.recovers(&[&joining, &aside, &disks.replica(2, &Log::new())], &log);
+    assert_eq!((recovered.complete, recovered.skipped), (false, Vec::new()));
+    let corruption = Vec::from_iter(recovered.sources.iter().map(|source| source.corruption.as_deref()));
+    assert_eq!(corruption, [Some("an old copy"), None, Some("it has no Raft log")]);
 }
 
 #[test]
@@ -299,7 +311,10 @@ fn a_corrupt_log_is_used_up_to_the_corruption() {
     let readable = Log::new().buys(1, 4);
     let broken = disks.replica(1, &readable.buys(1, 3));
     corrupt(&broken, "key-1-6");
-    let recovered = disks.recovers(&[&disks.replica(2, &Log::new()), &broken], &readable);
+    let [two, three] = [2, 3].map(|id| disks.replica(id, &Log::new()));
+    let with_majority = disks.recover(&[&two, &three, &broken]).unwrap();
+    assert_eq!((with_majority.complete, with_majority.lost_through), (true, None), "the lost entries had no quorum");
+    let recovered = disks.recovers(&[&two, &broken], &readable);
     assert!(!recovered.complete && recovered.sources[0].corruption.is_some(), "{recovered:?}");
     assert_eq!(recovered.lost_through, Some(position(log_id(1, 8))), "the sync mark knows the real end");
 }
@@ -367,13 +382,19 @@ fn a_rebuild_passes_over_a_corrupt_checkpoint() {
     let disks = Disks::new();
     let log = Log::new().buys(1, 4);
     let data = disks.purged(1, &log, 4);
-    let newer = data.join("snapshots/checkpoint-2");
+    let [newer, replacement] = ["snapshots/checkpoint-2", "replacement"].map(|name| data.join(name));
     StateDb::open_read_only(&data.join("snapshots/checkpoint-1")).unwrap().copy_rows(&newer).unwrap();
     corrupt(&newer, "key-1-2");
     assert!(StateDb::position_in(&newer).is_ok(), "only a verification finds the corruption");
     let bounds = LogStore::open(&data.join(LOG_DIRECTORY), |_| {}).unwrap().bounds();
-    assert!(crate::backup::replacement::rebuild(&data, bounds).unwrap());
+    let purged_further = LogBounds { purged: Some(log_id(1, 5)), ..bounds };
+    assert!(!rebuild(&data, purged_further).unwrap(), "the log does not continue these checkpoints");
+    assert!(rebuild(&data, bounds).unwrap());
+    assert_eq!(StateDb::position_in(&replacement).unwrap().last_applied, bounds.purged);
+    fs::remove_dir_all(&replacement).unwrap();
 
     corrupt(&data.join("snapshots/checkpoint-1"), "key-1-2");
-    assert!(!crate::backup::replacement::rebuild(&data, bounds).unwrap());
+    assert!(!rebuild(&data, bounds).unwrap() && !replacement.exists());
+    assert!(rebuild(&data, LogBounds { first: Some(0), purged: None, ..bounds }).unwrap(), "the log has everything");
+    assert_eq!(StateDb::position_in(&replacement).unwrap().last_applied, None);
 }

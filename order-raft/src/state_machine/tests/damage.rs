@@ -1,0 +1,114 @@
+//! What an unusable record does to a replica, and which other states can supply it.
+
+use std::{
+    os::unix::fs::FileExt,
+    sync::atomic::{AtomicBool, Ordering},
+};
+
+use bazaar_protocol::query::BasketById;
+use bazaar_shop::feed::Progress;
+
+use super::{shop::Shop, *};
+use crate::state_machine::families::{ORDERS, OUTCOMES, ROWS, STOCKS};
+
+/// Overwrites the start of each table file of a column family.
+fn corrupt(db: &StateDb, family: &str) {
+    for table in db.db().live_files().unwrap().iter().filter(|table| table.column_family_name == family) {
+        let file = fs::File::options().write(true).open(db.path.join(table.name.trim_start_matches('/')));
+        file.unwrap().write_all_at(b"nonsense", 0).unwrap();
+    }
+}
+
+#[test]
+fn corrupt_old_rows_start_a_repair_and_corrupt_stocks_stop_the_replica() {
+    for family in [ORDERS, OUTCOMES, ROWS, STOCKS] {
+        let shop = Shop::new();
+        shop.trade(Side::Buy, 1).unwrap();
+        shop.state.save().unwrap();
+        let db = shop.state.current_db();
+        corrupt(&db, family);
+        let fault = db.scrub(family, &[]).unwrap_err();
+        assert_eq!(fault.kind, FaultKind::Corrupt);
+        let expected = if family == STOCKS { (None, Some(fault)) } else { (Some(fault), None) };
+        assert_eq!((shop.state.old_corruption(), shop.state.fault()), expected, "{family}");
+    }
+}
+
+#[test]
+fn an_old_row_of_a_newer_release_fails_only_its_readers_and_such_a_stock_stops_the_replica() {
+    let shop = Shop::new();
+    let state = &shop.state;
+    let db = state.flush_db().unwrap();
+    let spoil = |family, key: &[u8]| db.db().put_cf(db.family(family), key, b"\xff").unwrap();
+    spoil(ROWS, &rows::numbered(rows::BASKET, 1));
+    assert!(state.read(&BasketById(1).into()).unwrap_err().is_incompatible());
+    // The index must not stop short of such a record as if it were the end.
+    for (family, key) in [(ORDERS, &1_u64.to_be_bytes()[..]), (ROWS, &rows::numbered(rows::EVENT, 3)[..])] {
+        spoil(family, key);
+        assert!(state.extend_index().unwrap_err().is_incompatible(), "{family}");
+        db.db().delete_cf(db.family(family), key).unwrap();
+    }
+    assert_eq!((state.old_corruption(), state.fault()), (None, None));
+
+    spoil(STOCKS, b"C");
+    let fault = state.inventory().unwrap_err();
+    state.fail(Fault::corrupt("a later fault"));
+    assert!(fault.is_incompatible());
+    assert_eq!((state.old_corruption(), state.fault()), (None, Some(fault)));
+}
+
+#[test]
+fn apply_reads_a_row_again_that_could_not_be_loaded() {
+    readers::never_run_out_of_time();
+    let shop = Shop::new();
+    let has_failed = Arc::new(AtomicBool::new(false));
+    let fails = Arc::clone(&has_failed);
+    shop.state.intercept(move |access| match access {
+        Access::Read { family: ROWS, .. } if !fails.swap(true, Ordering::SeqCst) => Err(Fault::corrupt("a bit")),
+        _ => Ok(()),
+    });
+    shop.trade(Side::Buy, 1).unwrap();
+    assert!(has_failed.load(Ordering::SeqCst));
+}
+
+#[test]
+fn only_a_state_with_the_same_orders_that_is_not_older_supplies_rows_and_a_newer_one_no_stocks() {
+    let directory = tempfile::tempdir().unwrap();
+    let copy_of = |state: &ReplicatedState, name: &str| {
+        let path = directory.path().join(name);
+        state.flush_db().unwrap().copy_rows(&path).unwrap();
+        StateDb::open_read_only(&path).unwrap()
+    };
+    let buy = |state: &Arc<ReplicatedState>, index: u64, quantity| {
+        apply(state, index, &Command::new(vec![trade(&index.to_string(), "A", Side::Buy, quantity)]));
+    };
+    let [(_own, state), (_other, diverged)] = [open(), open()];
+    for (state, quantity) in [(&state, 1), (&diverged, 2)] {
+        apply(state, 1, &listed());
+        buy(state, 2, quantity);
+    }
+    let older = copy_of(&state, "older");
+    // These are rejected, so the older state has the same orders.
+    buy(&state, 3, 999);
+    buy(&diverged, 3, 999);
+    state.extend_index().unwrap();
+    let [same, diverged] = [copy_of(&state, "same"), copy_of(&diverged, "diverged")];
+    let bases = [ORDERS, OUTCOMES, STOCKS].map(|family| (family, copy_of(&state, family)));
+    buy(&state, 4, 1);
+    let newer = copy_of(&state, "newer");
+
+    for (family, base) in bases {
+        corrupt(&base, family);
+        let assemble = |others: &[&StateDb]| {
+            let target = tempfile::tempdir().unwrap();
+            let copy = StateDb::open(target.path(), Faults::new(None)).unwrap();
+            salvage::assemble(&base, others, &copy).map_err(|error| Fault::within(&error).map(|fault| fault.kind))?;
+            let stored = StateDb::open_read_only(target.path()).unwrap();
+            assert_eq!(index::progress(&stored).unwrap(), Progress::default(), "the index is not copied");
+            Ok(stored.dump().unwrap())
+        };
+        let [intact, failed] = [Ok(same.dump().unwrap()), Err(Some(FaultKind::Corrupt))];
+        assert!(assemble(&[&older, &diverged, &same]) == intact, "{family}");
+        assert!(assemble(&[&older, &diverged, &newer]) == if family == STOCKS { failed } else { intact }, "{family}");
+    }
+}

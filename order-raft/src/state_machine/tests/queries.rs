@@ -1,0 +1,111 @@
+//! What the state tells its readers, beyond the rows themselves.
+
+use Side::{Buy, Sell};
+use bazaar_protocol::query::{FindOrders, OrdersAfter, ReadOrder};
+use bazaar_shop::{
+    limits::BASKET_LINES_USUAL,
+    operation::{Actor, BasketRequest, QuantityChange, Update},
+};
+
+use super::{shop::Shop, *};
+
+fn confirm(shop: &Shop, id: u64, lines: Option<u16>) -> Operation {
+    Operation::OnBasket(BasketRequest { key: shop.key(), id, action: CONFIRM, actor: Actor::Admin, lines })
+}
+
+#[test]
+fn every_page_of_orders_says_how_much_of_each_was_returned() {
+    let shop = Shop::new();
+    shop.basket(&["A", "A", "B", "A", "A"].map(|stock| (stock, Buy, 9)), None).unwrap();
+    for number in [1, 2, 4, 5] {
+        shop.give_back(number, number).unwrap();
+    }
+    let returned = |orders: &[ReadOrder]| Vec::from_iter(orders.iter().map(|order| (order.number, order.returned)));
+    let consecutive = query(&shop.state, OrdersAfter { after: 1, limit: 2 }).0.items;
+    assert_eq!(returned(&consecutive), [(2, 2), (3, 0)]);
+    for (name, newest_first, expected) in [
+        (None, false, vec![(2, 2), (3, 0), (4, 4)]),
+        (None, true, vec![(4, 4), (3, 0), (2, 2)]),
+        (Some(name("A")), false, vec![(2, 2), (4, 4)]),
+    ] {
+        let find = FindOrders { name, account: None.into(), after: 1, before: 5, newest_first, limit: 9 };
+        assert_eq!(returned(&query(&shop.state, find).0.unwrap().orders), expected);
+    }
+    // Only an order with returns has to wait for the release of later entries.
+    assert_eq!([3, 4].map(|number| query(&shop.state, OrderByNumber(number)).1), [2, 6]);
+}
+
+#[test]
+fn a_read_leaves_out_what_is_written_while_it_runs() {
+    let shop = Shop::new();
+    shop.trade(Buy, 1).unwrap();
+    let db = shop.state.flush_db().unwrap();
+    let (snapshot, before) = (db.db().snapshot(), db.position().unwrap());
+    shop.trade(Buy, 1).unwrap();
+    shop.state.flush_db().unwrap();
+    assert_eq!(db.read_in(&snapshot, families::META, store::LAST_APPLIED_KEY).unwrap(), Some(before.clone()));
+    shop.state.inner.write().position = before;
+    let page = query(&shop.state, OrdersAfter { after: 0, limit: 9 }).0;
+    assert_eq!((page.items.len(), page.log_index), (1, 2));
+}
+
+#[test]
+fn without_space_a_request_that_understates_the_lines_of_its_basket_is_told_their_number() {
+    let shop = Shop::new();
+    let lines = BASKET_LINES_USUAL + 1;
+    shop.basket(&vec![("A", Buy, 1); lines.into()], Some(10)).unwrap();
+    let requests = [lines - 1, lines, lines + 1].map(|stated| confirm(&shop, 1, Some(stated)));
+    let decisions = shop.state.decide_without_log(&requests).unwrap().0;
+    assert_eq!(decisions, [Some(Decision::RetryWithLineCount { lines }), None, None]);
+}
+
+#[test]
+fn only_new_counts_of_a_traded_stock_and_confirmations_of_a_changed_hold_need_a_version() {
+    let shop = Shop::new();
+    let count = |text, stock, on_hand| {
+        let update = Update { quantity: Some(QuantityChange::Count { on_hand, since: None }), ..Update::default() };
+        Operation::from(Listing::new(key(text), name(stock), ListingChange::Update(update)))
+    };
+    shop.run(count("decided", "A", 70)).unwrap();
+    shop.trade(Buy, 1).unwrap();
+    let [unchanged, changed] = [1, 1].map(|units| shop.hold(units));
+    shop.settle(
+        changed,
+        BasketAction::Change { lines: Some(vec![trade("k", "A", Buy, 2).line()]), hold_seconds: None },
+    )
+    .unwrap();
+    let operations = [
+        trade("new", "A", Sell, 1).into(),
+        count("decided", "A", 70),
+        count("new", "A", 70),
+        count("new", "B", 70),
+        confirm(&shop, unchanged, None),
+        confirm(&shop, changed, None),
+    ];
+    assert_eq!(shop.state.lacking_versions(&operations).unwrap(), [2, 5]);
+}
+
+#[test]
+fn an_entry_has_changed_only_the_expected_stocks_if_it_is_known_and_has_changed_no_other() {
+    let shop = Shop::new();
+    shop.trade(Buy, 1).unwrap();
+    let only_a = [1, 2, 3].map(|index| shop.state.has_changed_only(index, |stock| stock == name("A")));
+    assert_eq!(only_a, [false, true, false]);
+}
+
+#[test]
+fn only_saved_orders_count_as_being_in_files_and_the_index_is_no_part_of_a_dump() {
+    let shop = Shop::new();
+    // The key of this stock is as long as that of an order.
+    shop.run(listing("ZZZZZZZZ", 1).into()).unwrap();
+    shop.trade(Buy, 1).unwrap();
+    shop.state.save().unwrap();
+    shop.trade(Buy, 1).unwrap();
+    let db = shop.state.flush_db().unwrap();
+    assert_eq!(shop.state.orders_in_files().unwrap(), 1);
+
+    let rows = db.dump().unwrap();
+    assert_eq!([(); 2].map(|()| shop.state.extend_index().unwrap()), [false; 2], "nothing more is waiting");
+    assert!(indexed_orders(&shop.state) == 2 && db.dump().unwrap() == rows);
+    assert!(rows.iter().any(|(key, _)| *key == rows::numbered(rows::EVENT, 1)));
+}
