@@ -48,8 +48,10 @@ fn observer(cluster: &Cluster, election_timeout_ms: u64) -> Replica {
 
 /// The problems, without the one that a very busy machine can cause at any time.
 fn problems(replica: &Replica) -> Vec<(u64, String)> {
+    let is_slow = || replica.log.unsynced_for() > STALL_MAX;
+    let was_slow = is_slow();
     let mut problems = replica.health().problems;
-    if replica.log.unsynced_for() > STALL_MAX {
+    if was_slow || is_slow() {
         problems.retain(|it| it.problem != "replica 9's disk is not completing writes");
     }
     problems.iter().map(|problem| (problem.id, problem.to_string())).collect()
@@ -135,8 +137,8 @@ async fn a_replica_reports_peers_that_are_silent_differ_lag_or_are_too_far_away(
         let millis = impatient.view.peers.get(RaftId::initial(id)).round_trip().unwrap().as_millis();
         let enough = (2 * millis).next_multiple_of(100);
         let text = format!(
-            "the round trip from replica 9 to replica {id} takes {millis} ms, too long for an election; unless the link \
-             is congested, set raft.election_timeout_ms = {enough}"
+            "the round trip from replica 9 to replica {id} takes {millis} ms, too long for an election; unless the \
+             link is congested, set raft.election_timeout_ms = {enough}"
         );
         (id, text)
     });

@@ -75,6 +75,10 @@ async fn a_state_is_fetched_from_a_healthy_replica_and_kept_while_it_is_new_enou
     let error = fetch(&data, &[&own, &sick], LAST_INDEX + 1).await.unwrap_err();
     assert!(error.contains("(replica 2: ") && names_in(&data).is_empty(), "{error}");
 
+    fs::write(data.join("replacement"), "").unwrap();
+    assert!(fetch(&data, &[&own, &sick], 0).await.unwrap_err().starts_with("cannot delete"));
+    fs::remove_file(data.join("replacement")).unwrap();
+
     fetch(&data, &replicas, 0).await.unwrap();
     install(&data).unwrap();
     assert_eq!(without_position(&ReplicatedState::open(&data).unwrap().flush_db().unwrap()), backup.rows);

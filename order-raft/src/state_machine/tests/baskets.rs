@@ -23,6 +23,7 @@ fn holds_returns_and_rejected_lines_survive_a_restart() {
     assert_eq!((shop.give_back(1, 4), shop.units()), (Err(Rejection::ReturnLimit { available: 3 }), (67, 30, 3)));
     shop.now_ms += 10_000;
     assert_eq!((shop.settle(id, CONFIRM), shop.units()), (Err(Rejection::HoldExpired), (97, 0, 3)));
+    assert_eq!(shop.hold(1), id + 1, "no basket id is used twice");
 }
 
 #[test]

@@ -109,3 +109,18 @@ fn only_saved_orders_count_as_being_in_files_and_the_index_is_no_part_of_a_dump(
     assert!(indexed_orders(&shop.state) == 2 && db.dump().unwrap() == rows);
     assert!(rows.iter().any(|(key, _)| *key == rows::numbered(rows::EVENT, 1)));
 }
+
+#[test]
+fn the_index_does_not_confuse_an_account_with_one_whose_name_is_longer() {
+    let shop = Shop::new();
+    for account in ["ann", "anna", ""] {
+        shop.run(Trade { key: shop.key(), account: account.parse().ok(), ..trade("k", "A", Buy, 1) }.into()).unwrap();
+    }
+    let ann = || "ann".parse().ok().into();
+    let events = query(&shop.state, FindEvents { account: ann(), limit: 9, ..FindEvents::default() }).0.events;
+    assert_eq!((events.len(), indexed_orders(&shop.state)), (1, 3));
+    for (account, number) in [(ann(), 1), (bazaar_shop::filter::AccountFilter::NoAccount, 3)] {
+        let find = FindOrders { name: None, account, after: 0, before: u64::MAX, newest_first: false, limit: 9 };
+        assert!(query(&shop.state, find).0.unwrap().orders.iter().map(|order| order.number).eq([number]));
+    }
+}

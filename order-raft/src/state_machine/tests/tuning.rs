@@ -11,7 +11,11 @@ use crate::{
 #[test]
 fn the_state_has_a_fixed_format_bounded_memory_and_filters_for_new_keys() {
     let (_directory, state) = open();
-    let db = state.current_db();
+    apply(&state, 1, &listed());
+    let db = state.flush_db().unwrap();
+    let files = fs::read_dir(&db.path).unwrap().map(|entry| entry.unwrap().path());
+    let write_ahead = files.filter(|file| file.extension().is_some_and(|extension| extension == "log"));
+    assert_eq!(write_ahead.map(|file| file.metadata().unwrap().len()).max(), Some(0), "the Raft log has the changes");
     let options = OptionsFile::of(&db.path);
     options.check_database("avoid_unnecessary_blocking_io=true");
     for family in FAMILIES {

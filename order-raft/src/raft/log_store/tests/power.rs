@@ -175,7 +175,10 @@ fn copy(data: &Path) -> TempDir {
 async fn check_every_subset(lost: Lost) {
     for shift in [0, 1_000] {
         let history = History::record(shift).await;
-        for arrived in subsets() {
+        // If the last unit of each file has arrived, no file is shorter, and the case equals one with `Lost::Zeros`.
+        let last_units = (1 << (UNITS[0] - 1)) | (1 << (UNITS[0] + UNITS[1] - 1));
+        let is_repeated = |arrived: &u32| matches!(lost, Lost::ZerosOrEnd) && arrived & last_units == last_units;
+        for arrived in subsets().filter(|arrived| !is_repeated(arrived)) {
             let (directory, expected) = history.cut_power(arrived, lost);
             let mut log = open(&directory);
             assert_eq!(Content::of(&log.db), *expected, "units {arrived:06b}, shifted by {shift}");
