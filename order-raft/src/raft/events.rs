@@ -410,6 +410,8 @@ mod tests {
         std::os::unix::fs::symlink(&file, &file).unwrap();
         let events = Events::open(directory.path());
         events.note(2, EventDetails::Elected);
+        // The sleep only helps the first write to fail. Correct code passes at any speed.
+        std::thread::sleep(Duration::from_millis(20));
         fs::rename(&away, &file).unwrap();
         wait_for_lines(directory.path(), |lines| lines == 2);
         assert_eq!(Vec::from_iter(events.all().iter().map(|event| event.term)), [1, 2]);

@@ -249,6 +249,8 @@ mod tests {
         let writer = thread::spawn(move || {
             repeated.report(io::Error::other("IO error: Seen error. Skip writing buffer.").into())
         });
+        // The sleep only helps the other error to come first. Correct code passes at any speed.
+        thread::sleep(Duration::from_millis(20));
         fatal.report(io::Error::other("input/output error").into());
         assert!(writer.join().unwrap().to_string().starts_with("input/output error"));
         let alone = Fatal { cause_wait_max: CAUSE_POLL_INTERVAL, ..Fatal::new(|_| {}) };

@@ -83,6 +83,8 @@ fn a_lost_checkpoint_is_replaced_only_if_it_is_the_newest_and_the_state_is_intac
     assert_eq!(lose(&old), std::slice::from_ref(&new));
     state.note_old_corruption(Fault::corrupt("a bit"));
     assert!(lose(&new).is_empty());
+    fs::remove_dir_all(directory.path().join("snapshots")).unwrap();
+    assert_eq!(StateDb::verify(&new), Ok(()), "a deleted checkpoint is not corrupt");
 }
 
 #[test]
@@ -92,6 +94,7 @@ fn a_checkpoint_of_a_newer_release_is_not_replaced_and_prevents_a_start() {
     NEWER_RELEASES[0](&checkpoint);
     let fault = state.check_checkpoint(&checkpoint).unwrap_err();
     assert!(fault.is_incompatible() && fault.message.contains("cannot be verified"), "{fault}");
+    assert!(Fault::within(&StateDb::open(&checkpoint, Faults::new(None)).unwrap_err()).unwrap().is_incompatible());
     drop(state);
     assert!(Fault::within(&ReplicatedState::open(directory.path()).unwrap_err()).unwrap().is_incompatible());
 }

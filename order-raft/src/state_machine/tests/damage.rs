@@ -58,6 +58,19 @@ fn an_old_row_of_a_newer_release_fails_only_its_readers_and_such_a_stock_stops_t
 }
 
 #[test]
+fn a_failed_write_is_returned_and_a_system_error_stops_the_replica_even_in_old_rows() {
+    let (directory, state) = open();
+    apply(&state, 1, &listed());
+    state.intercept(|access| if access == Access::Write { Err(Fault::corrupt("a bit")) } else { Ok(()) });
+    assert_eq!(state.flush_db().unwrap_err(), Fault::corrupt("a bit"));
+
+    let error = rocksdb::DB::open_default(directory.path().join("state/CURRENT/inside")).unwrap_err();
+    let fault = state.current_db().failed(ORDERS, &error);
+    assert_eq!(fault.kind, FaultKind::Io);
+    assert_eq!((state.old_corruption(), state.fault()), (None, Some(fault)));
+}
+
+#[test]
 fn apply_reads_a_row_again_that_could_not_be_loaded() {
     readers::never_run_out_of_time();
     let shop = Shop::new();

@@ -31,6 +31,9 @@ fn every_page_of_orders_says_how_much_of_each_was_returned() {
         let find = FindOrders { name, account: None.into(), after: 1, before: 5, newest_first, limit: 9 };
         assert_eq!(returned(&query(&shop.state, find).0.unwrap().orders), expected);
     }
+    let first_two = FindOrders { name: None, account: None.into(), after: 0, before: 9, newest_first: false, limit: 2 };
+    let page = query(&shop.state, first_two).0.unwrap();
+    assert_eq!((returned(&page.orders), page.next), (vec![(1, 1), (2, 2)], Some(2)));
     // Only an order with returns has to wait for the release of later entries.
     assert_eq!([3, 4].map(|number| query(&shop.state, OrderByNumber(number)).1), [2, 6]);
 }
