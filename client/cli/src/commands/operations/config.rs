@@ -97,3 +97,23 @@ fn on_other_machines(config: &ClusterConfig, file: &Path) -> Vec<Name> {
     // no process is skipped, so that the check reports it.
     if !is_operator && (is_one_machine || here.is_empty()) { Vec::new() } else { elsewhere }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_report_lists_the_listeners_and_what_was_not_checked() {
+        let text = |listeners, skipped| {
+            let text = ConfigReport { config: "c.toml".into(), listeners, skipped }.to_text(false);
+            Vec::from_iter(text.lines().map(|line| Vec::from_iter(line.split_whitespace()).join(" ")))
+        };
+        let listener = Listener { process: Name::Catalog, name: "service".into(), address: "a:1".parse().unwrap() };
+        assert_eq!(
+            text(vec![listener], vec![]),
+            ["PROCESS LISTENER ADDRESS", "catalog service a:1", "", "c.toml is valid"]
+        );
+        let skipped = "not checked, because their certificates are not here: replica-2, catalog";
+        assert_eq!(text(vec![], vec![Name::Replica(2), Name::Catalog]), [skipped, "c.toml is valid"]);
+    }
+}

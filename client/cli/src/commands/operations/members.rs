@@ -429,6 +429,17 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_lost_request_is_retried_but_not_one_that_reached_another_service() {
+        assert!(
+            [Failure::Refused(String::new()), Failure::Timeout, Failure::Broken(String::new())]
+                .iter()
+                .all(is_retryable)
+        );
+        assert!(!is_retryable(&Failure::Foreign { status: 404, text: String::new() }));
+        assert!(!is_retryable(&Failure::Untrusted(rustls::Error::NoCertificatesPresented)));
+    }
+
+    #[test]
     fn a_learner_that_is_down_is_blocked_even_if_the_leader_reports_no_problem() {
         let mut learner = MemberView {
             id: 3,

@@ -37,8 +37,17 @@ async fn each_rotation_step_needs_the_one_before_and_can_be_repeated() {
 #[tokio::test]
 async fn an_expired_certificate_fails_the_list_but_not_a_rotation() {
     let cluster = Scripted::start().await;
-    ended(&cluster.run("certs init").await, 0, "");
-    printed(&cluster.run("certs show").await, 0, "ca.key is here too");
+    printed(
+        &cluster.run("certs init").await,
+        0,
+        "created a CA, and keys and certificates for frontend, catalog, replica-1",
+    );
+    printed(&cluster.run("certs renew --days 1").await, 0, "replaced the keys and certificates of frontend, catalog");
+    // A certificate with less than a day left has not expired.
+    printed(&cluster.run("certs init").await, 0, "ca.key is here too");
+    fs::rename(cluster.path("certs/ca.key"), cluster.path("ca.key")).unwrap();
+    assert!(cluster.plain(&cluster.run("certs show").await.stdout).ends_with("\nreplica-3.pem 0"));
+    fs::rename(cluster.path("ca.key"), cluster.path("certs/ca.key")).unwrap();
     let mut expired = CertificateParams::default();
     expired.not_before = date_time_ymd(2000, 1, 1);
     expired.not_after = OffsetDateTime::now_utc() - Duration::MINUTE;

@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use bazaar_protocol::ErrorKind;
 use serde_json::json;
 
 use super::scripted::{Scripted, printed};
@@ -27,12 +28,37 @@ async fn a_step_runs_its_command_if_the_quorum_can_spare_the_replica() {
 }
 
 #[tokio::test]
+async fn a_step_waits_for_the_quorum_before_it_stops_a_replica_and_for_the_process_afterwards() {
+    let cluster = Scripted::start().await;
+    let [_, second, third] = &cluster.replicas;
+    second.amend("GET /health", json!({"ready": false}));
+    second.amend_after("GET /health", 2, json!({"ready": true}));
+    ended(&cluster.run("deploy step replica-3").await, 0, "");
+    assert_eq!(second.requests("GET /health").len(), 3);
+
+    // Without a command, nothing is expected to come back.
+    third.amend("GET /health", json!({"ready": false}));
+    ended(&cluster.run("deploy step replica-3").await, 0, "");
+    printed(&cluster.run("deploy step replica-2 --stops-nothing -- echo reloaded").await, 0, "reloaded");
+
+    let unready = || Err(ErrorKind::NoLeader);
+    for (name, process) in [("catalog", &cluster.catalog), ("frontend", &cluster.frontend)] {
+        process.reply("GET /readyz", [Ok(json!({})), unready(), unready(), Ok(json!({}))]);
+        ended(&cluster.run(&format!("deploy step {name} -- true")).await, 0, "");
+        assert!(process.is_settled(), "{name}");
+    }
+}
+
+#[tokio::test]
 async fn a_bundle_replaces_only_an_earlier_one_of_the_same_host() {
     let cluster = Scripted::start().await;
     for dir in ["ours", "theirs"] {
         let output = cluster.run(&format!("setup 192.0.2.1 192.0.2.2 --dir {dir}")).await;
-        printed(&output, 0, "2 hosts tolerate no more failures than 1");
+        printed(&output, 0, "2 hosts tolerate no more failures than 1.\n\nWrote the bundles. Put your own stocks into");
     }
+    let output = cluster.run("setup --dir theirs --rotate trust").await;
+    printed(&output, 0, "Wrote the bundles. Install them with:\n\n  theirs/deploy install\n");
+    ended(&output, 0, "continue with the 'sign' step");
     // As if the host's files came from another copy of the bundles, with a later change.
     fs::create_dir_all(cluster.path("later/certs")).unwrap();
     for file in ["certs/ca.pem", "certs/replica-1.pem"] {
@@ -76,4 +102,11 @@ async fn the_firewall_closes_the_internal_ports_of_its_host_and_warns_of_an_open
     let output = cluster.run("deploy firewall 2").await;
     printed(&output, 0, "meta nfproto ipv6 accept");
     ended(&output, 0, "only some hosts have a known ipv6 address");
+}
+
+#[tokio::test]
+async fn a_check_of_the_configuration_includes_the_operator_s_file() {
+    let cluster = Scripted::start().await;
+    fs::write(cluster.path("operator.toml"), "tokens = 'secret'").unwrap();
+    ended(&cluster.run("config check").await, 1, "operator.toml: ");
 }

@@ -4,7 +4,10 @@ use bazaar_protocol::ErrorKind;
 use futures::future::join_all;
 use serde_json::json;
 
-use super::scripted::{Scripted, members, printed};
+use super::{
+    backup::{archive, manifest, save},
+    scripted::{CLUSTER, OTHER_CLUSTER, Scripted, members, printed, unpadded, with},
+};
 use crate::support::ended;
 
 #[tokio::test]
@@ -85,4 +88,127 @@ async fn a_request_to_the_leader_is_repeated_only_after_a_temporary_error() {
         assert_eq!(observed, (attempts, attempts == 2), "{kind}: {output:?}");
     }))
     .await;
+}
+
+#[tokio::test]
+async fn the_list_names_a_leader_only_if_one_responds() {
+    let cluster = Scripted::start().await;
+    let member = |id, fields| with(cluster.voter(id), with(json!({"peers": "p:1", "admin": "a:2"}), fields));
+    let learner = member(3, json!({"voter": false, "incarnation": 255, "lag": null, "problem": "its disk is full"}));
+    let all = members([member(1, json!({})), member(2, json!({"lag": 4})), learner]);
+    cluster.replicas.iter().for_each(|it| it.reply("GET /admin/members", [Ok(all.clone())]));
+    let expected = unpadded(
+        "ID INCARNATION ROLE LAG SERVICE PEERS ADMIN
+        1 7 leader 0 <replica-1> p:1 a:2
+        2 7 voter 4 <replica-2> p:1 a:2
+        3 ff learner - <replica-3> p:1 a:2
+        its disk is full",
+    );
+    assert_eq!(cluster.plain(&cluster.run("members list").await.stdout), expected);
+    cluster.replica(1).set_down(true);
+    assert_eq!(cluster.plain(&cluster.run("members list").await.stdout), expected.replace("leader", "voter"));
+}
+
+#[tokio::test]
+async fn a_change_is_sent_to_the_leader_unless_it_has_been_made() {
+    let cluster = Scripted::start().await;
+    printed(&cluster.run("members add 3").await, 0, "replica 3 already votes with its current data directory");
+    printed(&cluster.run("members replace 3").await, 0, "replica 3 already votes with its current data directory");
+    printed(&cluster.run("members remove 4").await, 0, "replica 4 is not a member; nothing changed");
+    cluster.assert_unchanged();
+
+    let leader = cluster.replica(1);
+    leader.reply("POST /admin/members", [Ok(members([cluster.voter(1), cluster.voter(2)]))]);
+    let output = cluster.run("members remove 3").await;
+    printed(&output, 0, "removed replica 3; stop it, and delete it from the configuration\n\n");
+    assert_eq!(cluster.plain(&output.stdout).matches("<replica-").count(), 2);
+    assert_eq!(leader.posted("/admin/members"), [json!({"action": "remove", "id": 3})]);
+
+    leader.reply("POST /admin/transfer", [Ok(json!({"to": 2}))]);
+    cluster.replica(2).amend("GET /admin/members", json!({"leader": 2}));
+    let shown = cluster.plain(&cluster.run("members transfer 2").await.stdout);
+    assert!(shown.starts_with("replica 2 is the leader\n") && shown.contains("\n2 7 leader "), "{shown}");
+    assert_eq!(leader.posted("/admin/transfer"), [json!({"to": 2})]);
+}
+
+#[tokio::test]
+async fn an_interrupted_addition_or_replacement_is_resumed() {
+    for (line, has_old_voter) in [("members add 3", false), ("members replace 3", true)] {
+        let cluster = Scripted::start().await;
+        let incarnation = if has_old_voter { 8 } else { 7 };
+        cluster.replica(3).amend("GET /health", json!({"role": "learner"}));
+        cluster.replica(3).amend("GET /admin/bootstrap", json!({"incarnation": incarnation}));
+        let member = |id, fields| with(cluster.voter(id), fields);
+        // Neither another learner nor the old voter will ever catch up.
+        let mut all = vec![cluster.voter(1), member(3, json!({"voter": false, "incarnation": incarnation}))];
+        all.push(member(2, json!({"voter": false, "lag": null})));
+        all.extend(has_old_voter.then(|| member(3, json!({"lag": null}))));
+        let leader = cluster.replica(1);
+        leader.reply("GET /admin/members", [Ok(members(all.clone()))]);
+        leader.reply("POST /admin/members", [Ok(members(all)), Err(ErrorKind::MembershipConflict)]);
+        ended(&cluster.run(line).await, 5, "membership_conflict");
+        let own = cluster.voter(3);
+        let add =
+            json!({"action": "add", "id": 3, "service": own["service"], "peers": own["peers"], "admin": own["admin"]});
+        assert_eq!(leader.posted("/admin/members"), [add, json!({"action": "promote", "id": 3})], "{line}");
+        assert!(cluster.replica(3).requests("POST").is_empty());
+    }
+}
+
+#[tokio::test]
+async fn a_replica_of_another_cluster_is_added_only_after_it_has_set_its_data_aside() {
+    let cluster = Scripted::start().await;
+    let (leader, old) = (cluster.replica(1), cluster.replica(3));
+    for route in ["GET /health", "GET /admin/restore", "GET /admin/bootstrap"] {
+        old.amend(route, json!({"cluster_id": OTHER_CLUSTER}));
+    }
+    old.reply("POST /admin/restore", [Err(ErrorKind::WrongCluster), Ok(json!({"id": 3}))]);
+    ended(&cluster.run("members replace 3").await, 5, "cannot replace replica 3: wrong_cluster");
+    assert!(leader.requests("POST").is_empty());
+
+    let restarting = old.clone();
+    old.on("POST /admin/restore", move |_| restarting.amend_after("GET /health", 3, json!({"role": "joining"})));
+    leader.reply("POST /admin/members", [Err(ErrorKind::MembershipConflict)]);
+    ended(&cluster.run(&format!("members replace 3 --discard-orders {OTHER_CLUSTER}")).await, 5, "membership_conflict");
+    assert!(old.is_settled());
+    let consent = |id: Option<&str>| json!({"plan": null, "discard_orders": id});
+    assert_eq!(old.posted("/admin/restore"), [consent(None), consent(Some(OTHER_CLUSTER))]);
+}
+
+#[tokio::test]
+async fn nothing_changes_if_the_url_belongs_to_another_cluster() {
+    let cluster = Scripted::start().await;
+    let other = Scripted::start().await;
+    other.frontend.amend("GET /leader", json!({"cluster_id": OTHER_CLUSTER}));
+    save(&cluster, &archive(manifest(), b"orders"));
+    let run = async |line: &str| cluster.run(&format!("{line} --url http://{}", other.frontend.address())).await;
+    for line in ["members remove 3", "finalize", "init", &format!("restore backup --discard-orders {CLUSTER}")] {
+        ended(&run(line).await, 2, "is not known to belong to it");
+    }
+    cluster.assert_unchanged();
+    printed(&run("members list").await, 0, "leader");
+}
+
+#[tokio::test]
+async fn replicas_that_deny_access_are_not_taken_for_an_outage() {
+    let cluster = Scripted::start().await;
+    for route in ["GET /health", "GET /admin/members", "GET /admin/bootstrap"] {
+        cluster.replicas.iter().for_each(|it| it.reply(route, [Err(ErrorKind::Forbidden)]));
+    }
+    for line in ["members list", "finalize", "init", "backup orders.backup"] {
+        ended(&cluster.run(line).await, 5, "error: cannot access the replicas: not permitted");
+    }
+}
+
+#[tokio::test]
+async fn finalize_waits_for_a_healthy_cluster_only_if_there_is_an_upgrade() {
+    let cluster = Scripted::start().await;
+    cluster.replica(1).reply("POST /admin/finalize", [Ok(json!({"cluster_version": 2, "changed": true}))]);
+    cluster.catalog.reply("GET /readyz", [Err(ErrorKind::NoLeader), Ok(json!({}))]);
+    printed(&cluster.run("finalize").await, 0, "finalized the upgrade to cluster version 2");
+    assert_eq!(cluster.catalog.requests("GET /readyz").len(), 2);
+
+    cluster.replica(1).amend("GET /health", json!({"cluster_version": 2}));
+    cluster.catalog.set_down(true);
+    printed(&cluster.run("finalize").await, 0, "the cluster has version 2, the newest that its servers support");
 }

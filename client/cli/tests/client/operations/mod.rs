@@ -1,5 +1,6 @@
 //! The operator's commands, in situations that are slow or hard to bring about with a real cluster.
 
+mod backup;
 mod certs;
 mod check;
 mod deploy;
@@ -9,3 +10,5 @@ mod offline;
 mod restore;
 mod scripted;
 mod startup;
+mod status;
+mod switching;

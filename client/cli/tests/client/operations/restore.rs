@@ -1,46 +1,22 @@
 //! When `bazaar restore` stops, and what it has sent by then.
 
-use std::{fs, io::Read as _};
-
 use bazaar_protocol::{
     ErrorKind,
     api::restore::{RESTORE_PATH, UPLOAD_PATH},
 };
-use bazaar_runtime::{
-    backup::{Archive, FORMAT, Manifest, Reader},
-    storage::snapshot_dir::SnapshotDir,
-};
+use bazaar_runtime::backup::Manifest;
 use futures::future::join_all;
 use serde_json::json;
 
-use super::scripted::{CLUSTER, OTHER_CLUSTER, Scripted};
+use super::{
+    backup::{archive, manifest, save},
+    scripted::{CLUSTER, OTHER_CLUSTER, Scripted, unpadded},
+};
 use crate::support::ended;
 
 /// Writes a backup of [`OTHER_CLUSTER`] to the file `backup`, and returns its id.
 fn write_backup(cluster: &Scripted, cluster_version: u8) -> String {
-    let dir = SnapshotDir { path: cluster.path("state") };
-    fs::create_dir(&dir.path).unwrap();
-    fs::write(dir.path.join("000007.sst"), "orders").unwrap();
-    let manifest = Manifest {
-        format: FORMAT,
-        cluster_id: OTHER_CLUSTER.parse().unwrap(),
-        replica: 1,
-        term: 2,
-        index: 3,
-        orders: 4,
-        events: 5,
-        digest: "ab".into(),
-        is_piped_recovery: false,
-        taken_unix_s: 6,
-        data_format: 1,
-        cluster_version,
-        release: "7.8.9".into(),
-        files: dir.files().unwrap(),
-    };
-    let mut bytes = Vec::new();
-    Archive::new(&manifest, dir).unwrap().read_to_end(&mut bytes).unwrap();
-    fs::write(cluster.path("backup"), &bytes).unwrap();
-    Reader::open(&bytes[..]).unwrap().id().to_owned()
+    save(cluster, &archive(Manifest { cluster_version, ..manifest() }, b"orders"))
 }
 
 fn with_consent() -> String {
@@ -143,4 +119,58 @@ async fn the_others_keep_running_if_the_first_replica_does_not_switch() {
         assert_eq!(cluster.replicas.each_ref().map(|it| it.posted(RESTORE_PATH).len()), [0, 0, attempts]);
     }))
     .await;
+}
+
+#[tokio::test]
+async fn the_request_for_consent_says_what_would_be_lost_and_how_to_save_it() {
+    let cluster = Scripted::start().await;
+    let backup = write_backup(&cluster, 1);
+    cluster.fake.make_orders(1);
+    for (id, orders) in [(1, 8), (2, 9), (3, 70)] {
+        cluster.replica(id).amend("GET /health", json!({"orders": orders}));
+    }
+    cluster.replica(3).amend("GET /health", json!({"cluster_id": "stale"}));
+    let output = cluster.run("restore backup --discard-orders=").await;
+    let expected = format!(
+        "a restore undoes all orders, holds, returns and stock changes that the backup lacks
+        backup: cluster {OTHER_CLUSTER}, 4 orders, as of 1970-01-01T00:00:06.000Z
+        releases: every release can run it (cluster version 1, written by 7.8.9)
+        replaces: cluster {CLUSTER}, 9 orders, the last at 1970-01-01T00:00:00.000Z
+        the backup is of ANOTHER cluster, or from before a restore; check that it is the right file
+        sold units will be for sale again, so stop the clients, and save the output of: bazaar orders --events --output json
+        then restore, reconcile those orders, repeat the counts, closures and prices, and reopen the shop
+        error: the replicas have data; to agree, add: --discard-orders {CLUSTER}"
+    );
+    assert_eq!((output.status.code(), cluster.plain(&output.stderr)), (Some(5), unpadded(&expected)));
+
+    // The backup's event numbers count only in its own cluster, and in one that was restored from it.
+    for (restored_as, from, continues) in
+        [(CLUSTER, "another", false), ("gone", backup.as_str(), false), (OTHER_CLUSTER, "", true)]
+    {
+        let plan =
+            json!({"cluster_id": restored_as, "backup": from, "last_basket": 0, "members": [], "old_voters": []});
+        let own = if continues { OTHER_CLUSTER } else { CLUSTER };
+        cluster
+            .replicas
+            .iter()
+            .for_each(|it| it.amend("GET /admin/restore", json!({"cluster_id": own, "switched": {"plan": plan}})));
+        let notes = cluster.plain(&cluster.run("restore backup").await.stderr);
+        let found = [notes.contains("bazaar orders --events --after 5 --output json"), notes.contains("ANOTHER")];
+        assert_eq!(found, [continues, !continues], "{notes}");
+    }
+    cluster.assert_unchanged();
+}
+
+#[tokio::test]
+async fn a_replica_that_refuses_the_upload_ends_the_restore() {
+    for (kind, code) in [(ErrorKind::InvalidRequest, 1), (ErrorKind::Forbidden, 5)] {
+        let cluster = Scripted::start().await;
+        let upload = json!({"upload": {"backup": write_backup(&cluster, 1), "incarnation": 8}});
+        cluster.replicas.iter().for_each(|it| it.amend("GET /admin/restore", upload.clone()));
+        cluster.replica(2).amend("GET /admin/restore", json!({"upload": {"backup": "another", "incarnation": 8}}));
+        cluster.replica(2).reply(&format!("POST {UPLOAD_PATH}"), [Err(kind)]);
+        let reason = "cannot restore backup, and no replica has stopped: replica 2 refused the backup: ";
+        ended(&cluster.run(&with_consent()).await, code, reason);
+        assert!(cluster.replicas.iter().all(|it| it.posted(RESTORE_PATH).is_empty()));
+    }
 }

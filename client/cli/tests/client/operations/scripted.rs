@@ -16,7 +16,7 @@ use axum::{
     http::{Method, StatusCode, Uri},
     response::{IntoResponse, Response},
 };
-use bazaar_protocol::{ApiError, ErrorKind};
+use bazaar_protocol::{ApiError, ErrorKind, text::shell_word};
 use bazaar_runtime::security::tls::http_client;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -41,7 +41,16 @@ struct Script {
     is_down: bool,
     /// The path and the body of each POST.
     changes: Vec<(String, Value)>,
+    /// The method, the path and the query of each request.
+    requests: Vec<String>,
+    /// By route: what happens after a reply has been chosen, and before it is sent.
+    reactions: HashMap<String, Reaction>,
+    /// By route: the body of a response that is not JSON.
+    files: HashMap<String, Vec<u8>>,
 }
+
+/// Gets the body of the request.
+type Reaction = Arc<dyn Fn(&[u8]) + Send + Sync>;
 
 /// One process. It forwards the reads for which it has no reply to the [`Fake`].
 #[derive(Clone)]
@@ -73,10 +82,37 @@ impl Process {
 
     /// Changes some fields of the data with which `route` replies.
     pub(super) fn amend(&self, route: &str, fields: Value) {
-        let Value::Object(fields) = fields else { panic!("{fields} is not an object") };
         for data in self.script.lock().replies.get_mut(route).unwrap().iter_mut().flatten() {
-            data.as_object_mut().unwrap().extend(fields.clone());
+            *data = with(data.take(), fields.clone());
         }
+    }
+
+    /// Lets the last reply to `route` be given `times` times, and then one with some changed fields.
+    pub(super) fn amend_after(&self, route: &str, times: usize, fields: Value) {
+        let mut script = self.script.lock();
+        let replies = script.replies.get_mut(route).unwrap();
+        let last = replies.pop_back().unwrap();
+        replies.extend(vec![last.clone(); times]);
+        replies.push_back(last.map(|data| with(data, fields)));
+    }
+
+    /// Whether only the last reply of each route is left.
+    pub(super) fn is_settled(&self) -> bool {
+        self.script.lock().replies.values().all(|replies| replies.len() == 1)
+    }
+
+    pub(super) fn reply_with_file(&self, route: &str, bytes: Vec<u8>) {
+        self.script.lock().files.insert(route.into(), bytes);
+    }
+
+    /// Calls `reaction` with the body of each request for `route`.
+    pub(super) fn on(&self, route: &str, reaction: impl Fn(&[u8]) + Send + Sync + 'static) {
+        self.script.lock().reactions.insert(route.into(), Arc::new(reaction));
+    }
+
+    /// The requests that begin like this, such as `GET /admin/log?after=3&limit=2`.
+    pub(super) fn requests(&self, start: &str) -> Vec<String> {
+        self.script.lock().requests.iter().filter(|request| request.starts_with(start)).cloned().collect()
     }
 
     /// While a process is down, a proxy in front of it responds with 502.
@@ -91,17 +127,27 @@ impl Process {
 }
 
 async fn respond(State(process): State<Process>, method: Method, uri: Uri, body: Bytes) -> Response {
-    let reply = {
+    let route = format!("{method} {}", uri.path());
+    let (reply, reaction) = {
         let mut script = process.script.lock();
+        script.requests.push(format!("{method} {uri}"));
         if method == Method::POST {
             script.changes.push((uri.path().into(), serde_json::from_slice(&body).unwrap_or_default()));
         }
         if script.is_down {
             return StatusCode::BAD_GATEWAY.into_response();
         }
-        let replies = script.replies.get_mut(&format!("{method} {}", uri.path()));
-        replies.and_then(|replies| if replies.len() > 1 { replies.pop_front() } else { replies.front().cloned() })
+        if let Some(bytes) = script.files.get(&route) {
+            return bytes.clone().into_response();
+        }
+        let replies = script.replies.get_mut(&route);
+        let reply =
+            replies.and_then(|replies| if replies.len() > 1 { replies.pop_front() } else { replies.front().cloned() });
+        (reply, script.reactions.get(&route).cloned())
     };
+    if let Some(reaction) = reaction {
+        reaction(&body);
+    }
     match reply {
         Some(Ok(data)) => Json(json!({"data": data})).into_response(),
         Some(Err(kind)) => {
@@ -183,6 +229,30 @@ impl Scripted {
         self.directory.path().join(name)
     }
 
+    pub(super) fn edit_config(&self, from: &str, to: &str) {
+        let path = self.path("cluster.toml");
+        fs::write(&path, fs::read_to_string(&path).unwrap().replace(from, to)).unwrap();
+    }
+
+    /// Removes from some output what differs between runs: the path of the binary, the flags that select the cluster, the
+    /// padding of tables, and the notes of a slow machine. A process's address becomes its name, such as `<replica-1>`.
+    pub(super) fn plain(&self, output: &[u8]) -> String {
+        let word = |path: PathBuf| shell_word(path.to_str().unwrap());
+        let binary = PathBuf::from(env!("CARGO_BIN_EXE_bazaar"));
+        let mut text = String::from_utf8_lossy(output)
+            .replace(&word(binary.canonicalize().unwrap()), "bazaar")
+            .replace(&word(binary), "bazaar")
+            .replace(&format!(" --url http://{}", self.frontend.address()), "")
+            .replace(&format!(" --config {}", word(self.path("cluster.toml").canonicalize().unwrap())), "")
+            .replace(&self.frontend.address(), "<frontend>")
+            .replace(&self.catalog.address(), "<catalog>");
+        for (id, replica) in (1..).zip(&self.replicas) {
+            text = text.replace(&replica.address(), &format!("<replica-{id}>"));
+        }
+        let lines = text.lines().filter(|line| !line.starts_with("waiting for "));
+        unpadded(&Vec::from_iter(lines).join("\n"))
+    }
+
     pub(super) fn command(&self, line: &str) -> Command {
         let mut command = command(&self.fake, &["--config", "cluster.toml"]);
         command.args(line.split(' ')).current_dir(&self.directory);
@@ -200,6 +270,18 @@ impl Scripted {
             assert_eq!(replica.script.lock().changes, []);
         }
     }
+}
+
+/// An object with some changed fields.
+pub(super) fn with(mut object: Value, fields: Value) -> Value {
+    let Value::Object(fields) = fields else { panic!("{fields} is not an object") };
+    object.as_object_mut().unwrap().extend(fields);
+    object
+}
+
+/// The lines of `text`, with one space between their words.
+pub(super) fn unpadded(text: &str) -> String {
+    Vec::from_iter(text.trim().lines().map(|line| Vec::from_iter(line.split_whitespace()).join(" "))).join("\n")
 }
 
 /// The response to `GET /admin/members`.

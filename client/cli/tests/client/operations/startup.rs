@@ -1,10 +1,12 @@
-//! `bazaar init`, `bazaar ready` and `bazaar status` when a process turns them away.
+//! `bazaar init` and `bazaar ready` while the cluster is not up.
+
+use std::fs;
 
 use bazaar_protocol::ErrorKind;
-use serde_json::json;
+use serde_json::{Value, json};
 
-use super::scripted::{Scripted, printed};
-use crate::support::{closed_port, ended};
+use super::scripted::{CLUSTER, OTHER_CLUSTER, Scripted, printed, with};
+use crate::support::ended;
 
 #[tokio::test]
 async fn no_replica_begins_a_cluster_unless_all_have_stored_the_plan() {
@@ -22,28 +24,130 @@ async fn no_replica_begins_a_cluster_unless_all_have_stored_the_plan() {
     }
 }
 
+/// What the empty replica `id` tells `bazaar init`.
+fn empty(id: usize) -> Value {
+    json!({"id": id, "incarnation": 8, "hears_catalog": true})
+}
+
+async fn with_empty_replicas() -> Scripted {
+    let cluster = Scripted::start().await;
+    for id in 1..=3 {
+        cluster.wipe(id);
+        cluster.replica(id).reply("POST /admin/bootstrap", [Ok(empty(id))]);
+    }
+    cluster
+}
+
+fn steps(cluster: &Scripted) -> [Vec<Value>; 3] {
+    cluster.replicas.each_ref().map(|it| it.posted("/admin/bootstrap").iter().map(|it| it["step"].clone()).collect())
+}
+
+#[tokio::test]
+async fn init_waits_for_all_replicas_and_says_why_once() {
+    let cluster = with_empty_replicas().await;
+    let starting = || Err(ErrorKind::Internal);
+    cluster.replica(2).reply("GET /admin/bootstrap", [starting(), starting(), Ok(empty(2))]);
+    // Without a bundle, the frontends may start later.
+    cluster.frontend.set_down(true);
+    let output = cluster.run("init").await;
+    printed(&output, 0, "created cluster bazaar-");
+    let notes = cluster.plain(&output.stderr);
+    assert!(notes.starts_with("waiting: replica 2 is not responding at ") && notes.lines().count() == 1, "{notes}");
+    assert_eq!(steps(&cluster), [["prepare", "begin"]; 3]);
+    assert_eq!(cluster.replica(2).requests("GET /admin/bootstrap").len(), 3);
+}
+
+#[tokio::test]
+async fn init_asks_again_before_it_trusts_what_the_replicas_know_of_an_earlier_cluster() {
+    for (line, view) in [
+        ("init --unattended", json!({})),
+        ("init", json!({"hears_catalog": false})),
+        ("init", json!({"expected_cluster_id": CLUSTER})),
+    ] {
+        let cluster = with_empty_replicas().await;
+        for id in 1..=3 {
+            let replies = [Ok(with(empty(id), view.clone())), Err(ErrorKind::Forbidden)];
+            cluster.replica(id).reply("GET /admin/bootstrap", replies);
+        }
+        ended(&cluster.run(line).await, 5, "cannot access the replicas");
+        cluster.assert_unchanged();
+    }
+}
+
+#[tokio::test]
+async fn without_the_catalog_only_an_attended_init_creates_a_cluster() {
+    let init = async |line| {
+        let cluster = with_empty_replicas().await;
+        cluster.replicas.iter().for_each(|it| it.amend("GET /admin/bootstrap", json!({"hears_catalog": false})));
+        (cluster.run(line).await, cluster)
+    };
+    let ((refused, cluster), (created, _)) =
+        tokio::join!(init("init --unattended --wait-s 0"), init("init --wait-s 0"));
+    ended(&refused, 3, "cannot create the cluster: the catalog cannot reach the replicas");
+    assert_eq!(cluster.plain(&refused.stderr).lines().count(), 1);
+    cluster.assert_unchanged();
+    printed(&created, 0, "created cluster");
+}
+
+#[tokio::test]
+async fn init_finishes_an_interrupted_run_and_explains_a_replica_that_is_left_out() {
+    let cluster = Scripted::start().await;
+    cluster.wipe(3);
+    let output = cluster.run("init").await;
+    printed(&output, 0, &format!("cluster {CLUSTER} already exists"));
+    ended(&output, 0, "hint: if replica-3 has lost its data, replace it");
+    cluster.assert_unchanged();
+
+    cluster.replica(3).amend("GET /admin/bootstrap", json!({"prepared": {"cluster_id": CLUSTER, "members": []}}));
+    cluster.replica(3).reply("POST /admin/bootstrap", [Ok(empty(3))]);
+    let output = cluster.run("init").await;
+    printed(&output, 0, &format!("created cluster {CLUSTER}"));
+    assert_eq!(cluster.plain(&output.stderr), "");
+    assert_eq!(steps(&cluster), [&[][..], &[], &["begin"]]);
+}
+
+#[tokio::test]
+async fn only_a_quorum_decides_between_the_clusters_of_the_replicas() {
+    let cluster = Scripted::start().await;
+    for route in ["GET /health", "GET /admin/bootstrap"] {
+        cluster.replica(1).amend(route, json!({"cluster_id": OTHER_CLUSTER}));
+    }
+    printed(&cluster.run("init --wait-s 0").await, 0, &format!("cluster {CLUSTER} already exists"));
+    cluster.replica(2).set_down(true);
+    let output = cluster.run("init --wait-s 0").await;
+    ended(&output, 3, "cannot create the cluster: the replicas belong to different clusters");
+    ended(&output, 3, "hint: start replica-2");
+}
+
+#[tokio::test]
+async fn with_a_bundle_a_new_cluster_must_have_a_ready_frontend() {
+    let (new, existing) = (with_empty_replicas().await, Scripted::start().await);
+    for (cluster, code, reason) in [(new, 3, "the cluster exists but cannot accept trades yet"), (existing, 0, "")] {
+        fs::write(cluster.path("operator.toml"), "").unwrap();
+        cluster.frontend.reply("GET /readyz", [Err(ErrorKind::NoLeader)]);
+        ended(&cluster.run("init --wait-s 0").await, code, reason);
+    }
+}
+
+#[tokio::test]
+async fn a_probe_of_one_process_says_nothing_about_the_cluster() {
+    let cluster = Scripted::start().await;
+    let url = format!("http://{}", cluster.frontend.address());
+    cluster.frontend.reply("GET /livez", [Ok(json!({}))]);
+    cluster.frontend.reply("GET /readyz", [Err(ErrorKind::NoLeader)]);
+    let report: Value = serde_json::from_slice(&cluster.run("ready --live --output json").await.stdout).unwrap();
+    assert_eq!(report, json!({"url": url, "ready": null}));
+    cluster.frontend.set_down(true);
+    for (line, explains) in [("ready", true), ("ready --live", false), (&format!("ready {url}"), false)] {
+        let output = cluster.run(line).await;
+        ended(&output, 3, &format!("{url} is not "));
+        assert_eq!(cluster.plain(&output.stderr).contains("\nstatus: Unavailable"), explains, "{line}");
+    }
+}
+
 #[tokio::test]
 async fn ready_does_not_wait_for_a_process_that_denies_access() {
     let cluster = Scripted::start().await;
     cluster.frontend.reply("GET /readyz", [Err(ErrorKind::Forbidden)]);
     ended(&cluster.run("ready --wait-s 3600").await, 5, "cannot access http://");
-}
-
-#[tokio::test]
-async fn status_suggests_another_url_if_only_the_given_frontend_is_down() {
-    let cluster = Scripted::start().await;
-    printed(&cluster.run("status").await, 0, "Healthy");
-    let (_reserved, closed) = closed_port().await;
-    ended(&cluster.run(&format!("status --url http://{closed}")).await, 3, "or specify another frontend with --url");
-}
-
-#[tokio::test]
-async fn status_knows_that_a_frontend_trades_without_the_catalog_but_not_without_a_leader() {
-    let cluster = Scripted::start().await;
-    for (kind, code, verdict) in
-        [(ErrorKind::CatalogUnavailable, 0, "Degraded"), (ErrorKind::NoLeader, 3, "Unavailable")]
-    {
-        cluster.frontend.reply("GET /readyz", [Err(kind)]);
-        printed(&cluster.run("status").await, code, verdict);
-    }
 }

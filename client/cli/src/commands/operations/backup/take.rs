@@ -338,7 +338,7 @@ mod tests {
         }
         // A file left by an interrupted backup may have different permissions.
         let left = directory.path().join("backup.partial");
-        fs::write(&left, "half").unwrap();
+        fs::write(&left, [&archive[..], b"of a longer one"].concat()).unwrap();
         fs::set_permissions(&left, Permissions::from_mode(0o644)).unwrap();
         let chunks = archive.chunks(archive.len() / 33).map(Bytes::copy_from_slice).collect();
         consume(response(chunks, false).await.bytes_stream(), write()).await.unwrap();
@@ -404,11 +404,15 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("backup");
         let draft = DraftFile::begin(&file).unwrap();
+        (&draft.output).write_all(b"begun").unwrap();
         assert!(DraftFile::begin(&file).unwrap_err().to_string().contains("another backup is being written"));
+        assert_eq!(fs::read(&draft.partial).unwrap(), b"begun");
         let error = draft.fill(&b"manifest.json"[..]).unwrap_err();
         assert_eq!(error.to_string(), "truncated: the file ends in the manifest");
         assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0);
+        let draft = DraftFile::begin(&file).unwrap();
         fs::write(&file, "letters").unwrap();
+        assert!(draft.fill(&archive()[..]).unwrap_err().to_string().contains("already exists"));
         assert!(DraftFile::begin(&file).unwrap_err().to_string().contains("already exists"));
         assert_eq!(fs::read(&file).unwrap(), b"letters");
     }

@@ -9,6 +9,7 @@ use bazaar_runtime::{
 use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256};
 use tempfile::TempDir;
 use tokio::net::{TcpListener, TcpStream};
+use x509_parser::extensions::ParsedExtension;
 
 use super::*;
 
@@ -221,4 +222,75 @@ fn a_p_521_key_is_reported_as_unsupported() {
     std::fs::write(file("operator.key"), pem::encode(&pem::Pem::new("EC PRIVATE KEY", der))).unwrap();
     let error = Connector::load(file("ca.pem"), Some((file("operator.pem"), file("operator.key")))).unwrap_err();
     assert!(format!("{error:#}").contains("unsupported type; use P-256"), "{error:#}");
+}
+
+#[test]
+fn a_certificate_permits_only_what_its_holder_needs_and_is_valid_on_a_slow_clock() {
+    let dir = TempDir::new().unwrap();
+    let now = || time::OffsetDateTime::now_utc().unix_timestamp();
+    let before = now();
+    initialised(dir.path()).unwrap();
+    let [ca, own] = ["certs/ca.pem", "certs/catalog.pem"]
+        .map(|name| pem::parse(std::fs::read(dir.path().join(name)).unwrap()).unwrap());
+    let [ca, own] = [&ca, &own].map(|pem| x509_parser::parse_x509_certificate(pem.contents()).unwrap().1);
+    assert_eq!(
+        [ca.subject(), own.issuer(), own.subject()].map(ToString::to_string),
+        ["CN=stock bazaar CA", "CN=stock bazaar CA", "CN=catalog"]
+    );
+    let constraints = ca.basic_constraints().unwrap().unwrap().value;
+    assert_eq!((constraints.ca, constraints.path_len_constraint, own.is_ca()), (true, Some(0), false));
+    let usages = [&ca, &own].map(|it| it.key_usage().unwrap().unwrap().value.to_string());
+    assert_eq!(usages, ["Key Cert Sign, CRL Sign", "Digital Signature"]);
+    let purposes = own.extended_key_usage().unwrap().unwrap().value;
+    assert!(purposes.server_auth && purposes.client_auth && !purposes.any);
+    // During a rotation, two CAs have the same name.
+    assert!(
+        own.extensions().iter().any(|it| matches!(it.parsed_extension(), ParsedExtension::AuthorityKeyIdentifier(_)))
+    );
+    assert!((before..=now()).contains(&(own.validity().not_before.timestamp() + 3_600)));
+}
+
+#[test]
+fn a_local_cluster_gets_what_it_lacks_from_the_same_ca() {
+    let dir = TempDir::new().unwrap();
+    let config = ClusterConfig::parse(CONFIG).unwrap();
+    let path = |name| dir.path().join(name);
+    provide(&config, dir.path()).unwrap();
+    assert!(!is_provided(&ClusterConfig::parse(&CONFIG.replace("10.0.0.1", "10.0.0.2")).unwrap(), dir.path()));
+    let ca = std::fs::read(path(CA)).unwrap();
+    for name in ["catalog.key", "monitor.pem"] {
+        std::fs::remove_file(path(name)).unwrap();
+        assert!(!is_provided(&config, dir.path()), "{name}");
+        provide(&config, dir.path()).unwrap();
+        assert!(is_provided(&config, dir.path()), "{name}");
+    }
+    assert_eq!(std::fs::read(path(CA)).unwrap(), ca);
+    std::fs::remove_file(path(CA)).unwrap();
+    assert!(!is_provided(&config, dir.path()));
+}
+
+#[test]
+fn a_failed_creation_removes_only_what_it_has_created() {
+    let dir = TempDir::new().unwrap();
+    let certs = dir.path().join("certs");
+    let files = ["first", "missing/second"].map(|name| NewFile::secret(certs.join(name), "key".into()));
+    let fails = || assert!(files::create(&certs, &files).unwrap_err().to_string().ends_with("missing/second"));
+    fails();
+    assert!(!certs.exists());
+    std::fs::create_dir(&certs).unwrap();
+    fails();
+    assert_eq!(std::fs::read_dir(&certs).unwrap().count(), 0);
+}
+
+#[test]
+fn an_interrupted_trust_step_must_be_repeated_and_can_be() {
+    let dir = TempDir::new().unwrap();
+    initialised(dir.path()).unwrap();
+    let path = |name| dir.path().join("certs").join(name);
+    std::fs::write(path("ca.next.key"), Issuer::new().unwrap().key_pem()).unwrap();
+    std::fs::write(path("ca.pem.new"), "half").unwrap();
+    let apply = |step: rotate::Step| step.apply(&path(CA_KEY), &path(CA));
+    assert_eq!(apply(rotate::Step::Sign).unwrap_err().to_string(), "the 'trust' step was interrupted; rerun it");
+    apply(rotate::Step::Trust).unwrap();
+    apply(rotate::Step::Sign).unwrap();
 }

@@ -62,4 +62,18 @@ mod tests {
         };
         assert_eq!([passes(2, "buy"), passes(3, "buy"), passes(2, "sell")], [true, false, false]);
     }
+
+    #[test]
+    fn differences_are_collected_up_to_a_limit_and_no_records_give_no_row() {
+        let numbers = 1..=PROBLEMS_MAX as u64 + 1;
+        let record = |number| {
+            let OrderView { number, name, side, quantity, stock_version, key, .. } = order(number, "sell");
+            (number, Record { number, name, side, quantity, stock_version, key })
+        };
+        let mut acknowledged = Acknowledged::new(numbers.clone().map(record).collect());
+        numbers.for_each(|number| acknowledged.take(&order(number, "buy")));
+        let details = acknowledged.row().unwrap().details;
+        assert!(details.ends_with(&format!("and {} more", PROBLEMS_MAX - 3)), "{details}");
+        assert!(Acknowledged::new(Records::new()).row().is_none());
+    }
 }

@@ -214,4 +214,12 @@ mod tests {
             }
         }
     }
+
+    #[test]
+    fn each_process_is_judged_by_its_own_row() {
+        let mut report = status::tests::degraded();
+        (report.silent, report.catalog) = (Vec::new(), None);
+        report.replicas[0].health.as_mut().unwrap().role = Role::Joining;
+        assert_eq!([Name::Replica(1), Name::Catalog].map(|name| Condition::of(name, &report)), [Joining, Ready]);
+    }
 }

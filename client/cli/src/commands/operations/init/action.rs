@@ -231,4 +231,13 @@ mod tests {
         assert_eq!(found, InitAction::Finish { cluster_id, unfinished: None, outsiders: vec![1] });
         assert!(matches!(action([Ok(waiting(1)), Ok(waiting(3)), Ok(waiting(2))]), InitAction::Fail(_)));
     }
+
+    #[test]
+    fn only_a_waiting_replica_with_the_same_plan_is_told_to_begin() {
+        let plan = plan();
+        let begun = BootstrapView { prepared: Some(plan.clone()), ..member(1, &plan.cluster_id) };
+        let unfinished = Some(Unfinished { plan: plan.clone(), ids: vec![2] });
+        let expected = InitAction::Finish { cluster_id: plan.cluster_id, unfinished, outsiders: vec![3] };
+        assert_eq!(action([Ok(begun), Ok(prepared(2)), Ok(waiting(3))]), expected);
+    }
 }

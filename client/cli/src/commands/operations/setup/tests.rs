@@ -103,6 +103,7 @@ fn invalid_arguments_write_nothing() {
         ("root@a", no_host),
         ("a,b", no_host),
         ("0.0.0.0", "is not a unicast address"),
+        ("224.0.0.1", "is not a unicast address"),
         ("10.0.0.256", no_host),
         ("a=", no_host),
         ("a'b", no_host),
@@ -118,7 +119,11 @@ fn invalid_arguments_write_nothing() {
 fn invalid_edits_are_named_and_change_no_bundle() {
     for (file, from, to) in [
         (CONFIG, "b:16016", "d:16016"),
+        (CONFIG, "b:16026", "d:16026"),
+        (CONFIG, "b:160", "c:170"),
+        (CONFIG, "\"c:", "\"224.0.0.1:"),
         (CONFIG, "a:8087", "d:8087"),
+        (OPERATOR_FILE, "\"p\"", "\"P\""),
         (OPERATOR_FILE, "\"a\"", "\"d\""),
         (OPERATOR_FILE, "10.0.0.9", "'; reboot"),
         (TOKENS, "admin", "root"),
@@ -128,7 +133,9 @@ fn invalid_edits_are_named_and_change_no_bundle() {
         run_in(&dir, "a=p b c --allow 10.0.0.9").unwrap();
         edit(&dir, file, from, to);
         let before = contents(dir.path());
-        assert!(run_in(&dir, "").unwrap_err().to_string().ends_with(file), "{to}");
+        for arguments in ["", "--rotate trust"] {
+            assert!(run_in(&dir, arguments).unwrap_err().to_string().ends_with(file), "{to}");
+        }
         assert_eq!(contents(dir.path()), before);
     }
 }
@@ -138,8 +145,65 @@ fn a_setup_can_be_repeated_but_not_with_the_key_of_another_ca() {
     let dir = TempDir::new().unwrap();
     run_in(&dir, "a b c").unwrap();
     run_in(&dir, "a b c").unwrap();
+    assert!(run_in(&dir, "a b c --allow 10.0.0.9").unwrap_err().to_string().contains("already exists"));
     fs::write(dir.path().join(CA_KEY), Issuer::new().unwrap().key_pem()).unwrap();
     let before = contents(dir.path());
     assert!(run_in(&dir, "").unwrap_err().to_string().contains("is not the key of a CA"));
     assert_eq!(contents(dir.path()), before);
+}
+
+fn read(dir: &TempDir, file: &str) -> String {
+    fs::read_to_string(dir.path().join(file)).unwrap()
+}
+
+#[test]
+fn each_bundle_says_where_its_host_listens_and_what_it_runs() {
+    let dir = TempDir::new().unwrap();
+    run_in(&dir, "10.0.0.1 10.0.0.2=b.example --allow 10.0.0.9/32,fd00::/128").unwrap();
+    edit(&dir, CONFIG, "[frontend]", "[frontend]\npublic_name = 'shop.example'");
+    run_in(&dir, "").unwrap();
+    let hosts = "1 10.0.0.1 https://10.0.0.1:8080 https://10.0.0.1:8087\n2 b.example https://b.example:8080\n";
+    assert_eq!(read(&dir, "hosts"), hosts);
+    for (id, any, catalog) in [(1, "0.0.0.0", "catalog"), (2, "[::]", "")] {
+        let listeners = format!(
+            "BAZAAR_ORDER_SERVICE={any}:16006\nBAZAAR_ORDER_PEERS={any}:16016\nBAZAAR_ORDER_ADMIN={any}:16026\n\
+             BAZAAR_CATALOG_SERVICE={any}:8087\n"
+        );
+        assert!(read(&dir, &format!("host-{id}/{LISTEN_ENVIRONMENT}")).ends_with(&listeners), "{id}");
+        let settings = format!("id='{id}'\ncatalog='{catalog}'\nallow='10.0.0.9/32 fd00::/128'\n");
+        assert!(read(&dir, &format!("host-{id}/install")).contains(&settings), "{id}");
+    }
+    assert!(names_of_file(&dir.path().join("host-2/certs/frontend.pem")).unwrap().contains("shop.example"));
+    assert_eq!(read(&dir, "monitor/certs/ca.pem"), read(&dir, "operator/certs/ca.pem"));
+    assert_ne!(dir.path().join(DEPLOY).metadata().unwrap().permissions().mode() & 0o100, 0);
+}
+
+#[test]
+fn each_change_adds_a_revision_even_if_it_restores_earlier_contents() {
+    let dir = TempDir::new().unwrap();
+    let revisions = |arguments| {
+        run_in(&dir, arguments).unwrap();
+        assert_eq!(read(&dir, "host-1/revisions"), read(&dir, REVISIONS));
+        Vec::from_iter(read(&dir, REVISIONS).lines().map(str::to_owned))
+    };
+    let first = revisions("a");
+    assert_eq!(revisions(""), first);
+    for (from, to) in [("[[token]]", "[[token]] # mine"), (" # mine", "")] {
+        edit(&dir, TOKENS, from, to);
+        revisions("");
+    }
+    let all = revisions("");
+    assert!(all.len() == 3 && all[..1] == first && all[2] != all[0], "{all:?}");
+}
+
+#[test]
+fn only_the_stocks_may_be_larger_than_a_file_of_settings() {
+    let dir = TempDir::new().unwrap();
+    run_in(&dir, "a").unwrap();
+    let stocks =
+        read(&dir, "operator/stocks.toml").replace("\n[[stock]]", &format!("\n#{}\n[[stock]]", "-".repeat(150_000)));
+    assert!(stocks.len() > 1 << 20);
+    fs::write(dir.path().join(OPERATOR).join(STOCKS), &stocks).unwrap();
+    run_in(&dir, "").unwrap();
+    assert!(read(&dir, "host-1/stocks.toml") == stocks);
 }

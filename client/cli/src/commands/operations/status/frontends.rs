@@ -163,6 +163,12 @@ fn name(index: usize) -> Name {
 
 #[cfg(test)]
 mod tests {
+    use bazaar_protocol::{
+        ApiError,
+        api::{Health, Role},
+        status::health::ReplicaReport,
+    };
+
     use super::*;
 
     /// The name, the address and the verdict of each row. `asked` has each URL's address and whether it responds.
@@ -195,5 +201,44 @@ mod tests {
         assert_eq!(shown(&caller, false, &asked, &["a:1", "b:1"]), [a, b, "frontend-3 name-of-c:1 false"]);
         assert_eq!(shown(&caller, false, &asked, &["a:1", "b:1", "c:1"]), [a, b, "frontend-3 c:1 false"]);
         assert_eq!(shown(&caller, false, &[("a:1", true), ("name-of-a:1", true)], &["a:1"]), [a]);
+    }
+
+    #[test]
+    fn only_the_guessed_url_may_be_unused_and_only_a_working_frontend_explains_an_unknown_one() {
+        let caller = Caller::new();
+        let down = [("own:1", false), ("named:1", false)];
+        assert_eq!(shown(&caller, true, &down, &["a:1"]), ["frontend named:1 false", "frontend-2 a:1 true"]);
+        let up = [("a:1", true), ("b:1", true)];
+        assert_eq!(shown(&caller, false, &up, &["a:1"]), ["frontend a:1 true", "frontend-2 b:1 true"]);
+        let broken = [("a:1", true), ("name-of-a:1", false)];
+        assert_eq!(shown(&caller, false, &broken, &["a:1"]), ["frontend a:1 true", "frontend-2 name-of-a:1 false"]);
+        let asked = Asked { url: "http://b:1".into(), addresses: Vec::new(), response: Ok(()) };
+        let known = vec![FrontendReport::new("a:1", Some("down".into()))];
+        assert_eq!(rows(&caller, false, vec![asked], known, &Overview::new(Vec::new())).len(), 2);
+    }
+
+    #[test]
+    fn the_response_of_a_frontend_says_what_it_lacks_and_whether_it_trades() {
+        use ErrorKind::*;
+        let leader = Health { ready: true, cluster_id: "own".parse().ok(), ..Health::new(3, Role::Leader) };
+        let overview = Overview::new(vec![ReplicaReport { id: 3, health: Ok(leader) }]);
+        let report = |kind, cluster: &str, known: &str| {
+            let error = ApiError { cluster_id: cluster.parse().ok(), ..ApiError::new(kind, "why") };
+            let asked = Asked { url: "http://a:1".into(), addresses: Vec::new(), response: Err(Failure::Api(error)) };
+            rows(&Caller::new(), true, vec![asked], vec![FrontendReport::new(known, None)], &overview).remove(0).report
+        };
+        for (kind, cluster, problem, other_end, trades) in [
+            (CatalogUnavailable, "own", "why", Some(Process::Catalog), true),
+            (NoQuorum, "own", "cannot trade through replica 3: why", Some(Process::Replica(3)), false),
+            (NoLeader, "other", "it belongs to another cluster", None, false),
+            // This says nothing about the frontend, so the report of the replicas stands.
+            (Forbidden, "own", "not permitted", None, true),
+        ] {
+            let found = report(kind, cluster, "a:1");
+            assert!(found.problem.as_ref().unwrap().starts_with(problem), "{found:?}");
+            let expected = (other_end.into_iter().collect(), trades, cluster == "other");
+            assert_eq!((found.other_ends, found.accepts_trades, found.is_foreign), expected, "{kind}");
+        }
+        assert_eq!(report(NoLeader, "own", "b:1").address, "a:1", "something runs at the guessed URL");
     }
 }

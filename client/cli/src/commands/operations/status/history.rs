@@ -172,4 +172,34 @@ mod tests {
                          have free disk space";
         assert!(text.starts_with(start) && text.ends_with(end), "{text}");
     }
+
+    #[test]
+    fn only_the_latest_entry_with_steps_shows_them() {
+        let caught_up = |at, took_ms| {
+            let result = CaughtUp { leader: 3, by_snapshot: true, entries: 0, index: 9, took_ms };
+            RaftEvent::new(at, 7, EventDetails::CaughtUp { result })
+        };
+        let resumed = |at| RaftEvent::new(at, 7, EventDetails::Resumed);
+        let lost = RaftEvent::new(90_000, 7, EventDetails::QuorumLost);
+        let events = [resumed(1_000), caught_up(2_000, 1_000), resumed(60_000), caught_up(62_000, 2_000), lost];
+        let report = HistoryReport {
+            recoveries: Incident::all(&events.iter().map(|event| (1, event)).collect()),
+            complete_since: None,
+            unread: [].into(),
+            coverage: vec!["all".into()],
+            now: Timestamp::from_millis(99_000),
+            state: ClusterState::Healthy,
+            summary: "Healthy".into(),
+        };
+        let expected = "all
+
+1970-01-01 00:00:01 UTC  replica 1 was resumed after a pause
+1970-01-01 00:01:00 UTC  replica 1 was resumed after a pause
+  00:01:00.000  replica 1 was resumed
+  00:01:02.000  replica 1 caught up in 2.0 s by snapshot
+1970-01-01 00:01:30 UTC  ! replica 1 lost quorum
+  no end is on record
+1970-01-01 00:01:39 UTC  now: Healthy";
+        assert_eq!(report.to_text(false), expected);
+    }
 }

@@ -108,3 +108,72 @@ pub(super) fn warnings(overview: &Overview) -> Vec<String> {
     }
     processes.into_iter().map(|(text, names)| format!("{}: {text}", Vec::from_iter(names).join(", "))).collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use bazaar_protocol::api::Role;
+    use bazaar_runtime::storage::data_dir::BOOTSTRAPPED_FILE;
+
+    use super::*;
+    use crate::{
+        api::access::AccessArgs,
+        context::{Context, GlobalArgs, Purpose},
+        local_cluster::ClusterDirectory,
+        output::terminal::{Colour, Format},
+    };
+
+    /// Replica 1 has this role. If `by_hand` is set, it runs on this machine with pid 42, beside the catalog.
+    fn survey(role: Role, by_hand: Option<bool>) -> Survey {
+        let catalog = LocalProcess { name: Name::Catalog, pid: 41, paused: false, by_hand: false };
+        let replica = by_hand.map(|by_hand| LocalProcess { name: Name::Replica(1), pid: 42, paused: false, by_hand });
+        Survey {
+            replicas: Vec::new(),
+            overview: Overview::new(vec![ReplicaReport { id: 1, health: Ok(Health::new(1, role)) }]),
+            digests: Vec::new(),
+            digest_number: 0,
+            members: Vec::new(),
+            catalog: None,
+            frontends: Vec::new(),
+            processes: [catalog].into_iter().chain(replica).collect(),
+        }
+    }
+
+    #[test]
+    fn bazaar_cluster_is_suggested_only_for_a_process_that_it_controls() {
+        let replica = || Process::Replica(1);
+        for (step, by_hand, expected) in [
+            (NextStep::Resume(replica()), Some(false), " cluster resume 1"),
+            (NextStep::Resume(replica()), Some(true), "resume it with: kill -CONT 42"),
+            (NextStep::Restart(replica()), Some(false), " cluster restart 1"),
+            (NextStep::Restart(replica()), Some(true), "restart it by hand (pid 42)"),
+            (NextStep::Restart(replica()), None, "restart it by hand, as before"),
+            (NextStep::ReplaceCorrupt(1), Some(false), " cluster replace 1"),
+            (NextStep::ReplaceCorrupt(1), Some(true), " members replace --help"),
+            (NextStep::ReplaceCorrupt(1), None, " members replace --help"),
+            (NextStep::Recover, None, " recover --help"),
+        ] {
+            let advice = advice(&step, &survey(Role::Follower, by_hand), None);
+            assert!(advice.contains(expected), "{expected}: {advice}");
+        }
+    }
+
+    #[test]
+    fn a_reset_is_offered_only_for_empty_replicas_of_a_local_cluster_that_has_run() {
+        let data = tempfile::tempdir().unwrap();
+        let access = AccessArgs::default();
+        let args = GlobalArgs { url: None, config: None, access, output: Format::Table, color: Colour::Always };
+        let context = Context::new(args, None, Purpose::Files).unwrap();
+        let local = LocalCluster { context, directory: ClusterDirectory::at(data.path()) };
+        let offers = |survey, local| advice(&NextStep::Init, &survey, local).contains(" cluster reset");
+        assert!(!offers(survey(Role::Joining, Some(false)), Some(&local)));
+        let marker = data.path().join(BOOTSTRAPPED_FILE);
+        std::fs::create_dir_all(marker.parent().unwrap()).unwrap();
+        std::fs::write(marker, "").unwrap();
+        assert!(offers(survey(Role::Joining, Some(false)), Some(&local)));
+        assert!(!offers(survey(Role::Follower, Some(false)), Some(&local)));
+        assert!(!offers(survey(Role::Joining, Some(true)), Some(&local)));
+        assert!(!offers(survey(Role::Joining, Some(false)), None));
+        let start = advice(&NextStep::Start(vec![Process::Catalog]), &survey(Role::Follower, None), Some(&local));
+        assert!(start.contains(" cluster start"), "{start}");
+    }
+}

@@ -288,6 +288,8 @@ mod tests {
         let alone = Seen { voters: vec![1], ..old(2) };
         let without_3 = |id| Seen { voters: vec![1, 2], ..old(id) };
         let [one, two] = [1, 2].map(old).map(uploaded);
+        let mut again = one.clone();
+        again.view.upload = Some(Upload { backup: "b".into(), incarnation: 99 });
         for (what, seen, backup, consent, expected) in [
             ("empty replicas", vec![empty(1), empty(2), empty(3)], "b", "", fresh(&[3, 2, 1])),
             ("no consent", vec![old(1), empty(2), empty(3)], "b", "", needs(&["old"])),
@@ -311,6 +313,14 @@ mod tests {
             ("a much later rerun", vec![switched(1), member(2, "new"), switched(3)], "b", "old", resume(&[])),
             ("an unused upload", vec![uploaded(member(1, "new")), switched(2), switched(3)], "b", "old", resume(&[])),
             ("a returning host", vec![old(1), switched(2), switched(3)], "b", "old", resume(&[])),
+            ("an upload that the plan does not name", vec![again, switched(2), switched(3)], "b", "old", resume(&[])),
+            (
+                "an outdated outsider",
+                vec![Seen { is_outdated: true, ..old(1) }, switched(2), switched(3)],
+                "b",
+                "",
+                resume(&[]),
+            ),
             ("the same backup on purpose", vec![switched(1), switched(2)], "b", "new", fresh(&[2, 1])),
             ("going back a second time", vec![outdated(1), outdated(2)], "b", "old", needs(&["new"])),
             ("another backup", vec![one, two, switched(3)], "c", "old", needs(&["new"])),
@@ -367,7 +377,7 @@ mod tests {
             ("a second one is back", vec![with(7, 1), with(5, 2), empty(3)], true),
             ("the others are corrupt", vec![with(7, 1), corrupt(2), corrupt(3)], false),
             ("two of five", vec![of_five(1), of_five(2), empty(3)], false),
-            ("an undo", vec![switched(1), switched(2), with(7, 3)], false),
+            ("an undo", vec![Seen { orders: 9, ..switched(1) }, switched(2), with(7, 3)], false),
         ] {
             assert_eq!(is_overtaken(&seen, &"old".parse().unwrap(), 7), expected, "{what}");
         }
@@ -386,6 +396,10 @@ mod tests {
             |seen| choose(&[1, 2, 3, 4, 5], seen, "b", &["old".parse().unwrap()]).map(|course| course.targets);
         assert_eq!(targets(&seen), Ok(vec![2, 1, 5, 4]));
         assert_eq!(targets(&seen[2..]), Err(Refusal::OldVotersRemain(vec![1, 2])));
+        // Once the new cluster has its quorum, nothing is left to refuse, and it needs no consent.
+        let expecting = Seen { expected_cluster: "new".parse().ok(), ..member(4, "new") };
+        let done = [seen[2].clone(), expecting, member(5, "new")];
+        assert_eq!(targets(&done), Ok(vec![]));
     }
 
     #[test]
@@ -402,6 +416,9 @@ mod tests {
         assert_eq!(first.last_basket, NOW_MS * 1_000);
         let forged = new_plan(&replicas(), &[], ("b", &"restored-fffffffffff00000".parse().unwrap()), NOW_MS, 0);
         assert_eq!(forged.last_basket, first.last_basket);
+        assert!(forged.members.iter().all(|it| it.incarnation != 0));
+        let later = new_plan(&replicas(), &[], ("b", &first.cluster_id), NOW_MS + 1, 0);
+        assert_eq!(later.cluster_id.restored_at_ms(), Some(NOW_MS + 1), "a correct clock is followed");
         let id = &first.cluster_id;
         let expecting = Seen { expected_cluster: Some(id.parse().unwrap()), ..empty(1) };
         for (seen, origin) in [(member(1, id), "old"), (expecting, "old"), (empty(1), id)] {
