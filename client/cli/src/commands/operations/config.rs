@@ -116,4 +116,20 @@ mod tests {
         let skipped = "not checked, because their certificates are not here: replica-2, catalog";
         assert_eq!(text(vec![], vec![Name::Replica(2), Name::Catalog]), [skipped, "c.toml is valid"]);
     }
+
+    #[test]
+    fn the_operator_s_certificate_does_not_excuse_a_missing_one_on_the_only_machine() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = |name| directory.path().join(name);
+        let text = "tls = { ca = 'ca.pem', certificate = '{process}.pem', key = '{process}.key' }
+            catalog = { service = 'a:4' }
+            replica = [{ id = 1, service = 'a:1', peers = 'a:2', admin = 'a:3' }]";
+        std::fs::write(path("cluster.toml"), text).unwrap();
+        let skipped_with = |certificate| {
+            std::fs::write(path(certificate), "").unwrap();
+            on_other_machines(&ClusterConfig::parse(text).unwrap(), &path("cluster.toml"))
+        };
+        assert_eq!(skipped_with("operator.pem"), [Name::Replica(1), Name::Catalog, Name::Frontend(1)]);
+        assert_eq!(skipped_with("catalog.pem"), []);
+    }
 }

@@ -1,6 +1,6 @@
 //! What `bazaar backup` writes, shows and deletes.
 
-use std::{fs, io::Read as _, os::unix::fs::PermissionsExt as _};
+use std::{fs, io::Read as _, os::unix::fs::PermissionsExt as _, process::Stdio};
 
 use bazaar_protocol::ErrorKind;
 use bazaar_runtime::{
@@ -10,7 +10,7 @@ use bazaar_runtime::{
 use serde_json::json;
 
 use super::scripted::{CLUSTER, OTHER_CLUSTER, Scripted, unpadded};
-use crate::support::ended;
+use crate::support::{ended, in_time};
 
 /// Describes a backup of [`OTHER_CLUSTER`] from replica 2.
 pub(super) fn manifest() -> Manifest {
@@ -142,15 +142,14 @@ async fn a_series_deletes_only_backups_whose_orders_are_in_the_new_one() {
     assert_eq!(fs::read_dir(cluster.path("series")).unwrap().count(), 6);
 }
 
-// On macOS, this device is a terminal only after more set-up.
-#[cfg(target_os = "linux")]
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs the terminals of Linux")]
 async fn a_backup_is_not_written_to_a_terminal() {
     let cluster = Scripted::start().await;
     for line in ["backup -", "recover missing --to -"] {
         let terminal = fs::File::options().write(true).open("/dev/ptmx").unwrap();
-        let child = cluster.command(line).stdout(terminal).stderr(std::process::Stdio::piped()).spawn().unwrap();
-        let output = crate::support::in_time(child.wait_with_output()).await.unwrap();
+        let child = cluster.command(line).stdout(terminal).stderr(Stdio::piped()).spawn().unwrap();
+        let output = in_time(child.wait_with_output()).await.unwrap();
         ended(&output, 2, "a backup is binary data; redirect stdout");
     }
 }

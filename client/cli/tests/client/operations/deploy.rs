@@ -6,7 +6,7 @@ use bazaar_protocol::ErrorKind;
 use serde_json::json;
 
 use super::scripted::{Scripted, printed};
-use crate::support::{ended, text};
+use crate::support::{closed_port, ended, text};
 
 #[tokio::test]
 async fn a_replica_that_is_down_is_named_and_restarts_first() {
@@ -41,12 +41,19 @@ async fn a_step_waits_for_the_quorum_before_it_stops_a_replica_and_for_the_proce
     ended(&cluster.run("deploy step replica-3").await, 0, "");
     printed(&cluster.run("deploy step replica-2 --stops-nothing -- echo reloaded").await, 0, "reloaded");
 
+    // Another frontend that works does not stand in for this machine's own.
+    let link = json!({"address": cluster.fake.address, "state": "up", "known_ms": 9_000});
+    cluster.replicas.iter().for_each(|it| it.amend("GET /health", json!({"frontends": [link]})));
     let unready = || Err(ErrorKind::NoLeader);
     for (name, process) in [("catalog", &cluster.catalog), ("frontend", &cluster.frontend)] {
         process.reply("GET /readyz", [Ok(json!({})), unready(), unready(), Ok(json!({}))]);
         ended(&cluster.run(&format!("deploy step {name} -- true")).await, 0, "");
         assert!(process.is_settled(), "{name}");
     }
+    let (_reserved, closed) = closed_port().await;
+    cluster.edit_config(&cluster.frontend.address(), &closed.to_string());
+    let warning = format!("warning: frontend at {closed} does not respond");
+    ended(&cluster.run(&format!("deploy silent --url http://{closed}")).await, 0, &warning);
 }
 
 #[tokio::test]

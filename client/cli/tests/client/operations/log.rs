@@ -83,16 +83,17 @@ fn raft(cluster: &str, terms: &[(u64, u64)]) -> Reply {
     let terms = Vec::from_iter(terms.iter().map(|(term, index)| json!({"term": term, "index": index})));
     let log = json!({"last": 9, "committed": with(terms.last().unwrap().clone(), json!({"index": 9})), "terms": terms});
     Ok(json!({
-        "role": "follower", "term": 6, "id": 1, "cluster_id": cluster, "vote": {"for": 1, "committed": true}, "log": log,
-        "membership": {"members": []}, "disk": {"log_bytes": 0, "state_bytes": 0}, "digest": {"number": 0, "digest": ""},
-        "events": [],
+        "role": "follower", "term": 6, "id": 1, "cluster_id": cluster, "vote": {"for": 1, "committed": true},
+        "log": log, "membership": {"members": []}, "disk": {"log_bytes": 0, "state_bytes": 0},
+        "digest": {"number": 0, "digest": ""}, "events": [],
     }))
 }
 
 #[tokio::test]
 async fn the_other_replicas_of_the_cluster_say_what_became_of_an_entry() {
     let cluster = with_nine_entries().await;
-    let entry = |index: u64, kind| json!({"index": index, "term": 5, "committed": index < 7, "kind": kind, "time": "2026-03-01T09:30:00Z"});
+    let time = "2026-03-01T09:30:00Z";
+    let entry = |at: u64, kind| json!({"index": at, "term": 5, "committed": at < 7, "kind": kind, "time": time});
     let trade = with(entry(8, "trades"), json!({"items": [{"text": "buy 3 BoarCo", "account": "ann"}]}));
     cluster.replica(1).reply("GET /admin/raft", [raft(OTHER_CLUSTER, &[(1, 1)])]);
     cluster.replica(2).reply("GET /admin/raft", [raft(CLUSTER, &[(5, 1), (6, 8)])]);
@@ -121,6 +122,9 @@ async fn the_other_replicas_of_the_cluster_say_what_became_of_an_entry() {
         8,5,conflicting,trades,buy 3 BoarCo for ann";
     assert_eq!(run("csv").await, [csv, &format!("{remarks}\ncontinue with --after 8")].map(unpadded));
     assert_eq!(run("json").await[1], "");
+    cluster.replica(2).set_down(true);
+    let [rows, notes] = run("csv").await;
+    assert!(rows.matches(",uncommitted,").count() == 2 && !notes.contains("entry "), "{rows}{notes}");
 }
 
 #[tokio::test]
@@ -134,6 +138,7 @@ async fn without_a_leader_the_newest_log_of_the_cluster_is_shown_to_its_end() {
     for (line, replies) in [("log --limit 2", vec![page(8..=9)]), ("log --after 6", vec![page([7]), page([])])] {
         cluster.replica(2).reply("GET /admin/log", replies);
         let output = cluster.run(&format!("{line} --output json")).await;
+        printed(&output, 0, r#""state": "committed""#);
         let report = with(serde_json::from_slice(&output.stdout).unwrap(), json!({"entries": []}));
         assert_eq!(report, json!({"replica": 2, "entries": [], "next_after": null}), "{line}");
     }

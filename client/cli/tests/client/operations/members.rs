@@ -54,10 +54,13 @@ async fn a_learner_is_promoted_only_after_it_has_caught_up() {
     let leader = cluster.replica(1);
     leader.reply("POST /admin/members", [with_learner((None, None))]);
     // The command reads the members three times before it adds the learner. An error ends it in the midst of its wait.
-    let waiting = [(None, None), (None, None), (None, None), (None, Some("its disk is full")), (Some(501), None)];
+    let blocked = (None, Some("its disk is full"));
+    let waiting = [(None, None), (None, None), (None, None), blocked, blocked, (Some(501), None)];
     leader.reply("GET /admin/members", waiting.map(with_learner).into_iter().chain([Err(ErrorKind::Forbidden)]));
     let actions = || Vec::from_iter(leader.posted("/admin/members").iter().map(|change| change["action"].clone()));
-    ended(&cluster.run("members add 3").await, 5, "waiting: its disk is full");
+    let output = cluster.run("members add 3").await;
+    ended(&output, 5, "error: not permitted");
+    assert_eq!(cluster.plain(&output.stderr).matches("waiting: its disk is full").count(), 1);
     assert_eq!(actions(), ["add"]);
 
     leader.reply("GET /admin/members", [with_learner((Some(500), None))]);

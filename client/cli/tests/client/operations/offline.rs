@@ -71,7 +71,8 @@ fn a_stopped_log_with_unreadable_parts_is_shown_and_fails() {
 fn complete_recovery() -> Value {
     json!({
         "cluster_id": CLUSTER, "index": 20, "orders": 9, "committed_orders": 9, "digest": "ab", "complete": true,
-        "sources": [{"directory": "one", "replica": 1, "log_end": {"term": 3, "index": 21}}], "skipped": [], "unread_voters": [],
+        "sources": [{"directory": "one", "replica": 1, "log_end": {"term": 3, "index": 21}}],
+        "skipped": [], "unread_voters": [],
     })
 }
 
@@ -140,8 +141,9 @@ fn a_stopped_log_is_shown_with_the_vote_and_what_the_replica_knew() {
     let at = |term, index| json!({"term": term, "index": index});
     for (has_won, result) in [(true, ", which became leader"), (false, "")] {
         let found = json!({
-            "replica": 2, "incarnation": 255, "cluster_id": CLUSTER, "vote": {"term": 6, "voted_for": 3, "committed": has_won},
-            "first": 3, "last": 8, "committed": at(5, 7), "applied": at(4, 6), "purged": at(1, 2), "entries": [entry(7), entry(8)],
+            "replica": 2, "incarnation": 255, "cluster_id": CLUSTER, "entries": [entry(7), entry(8)],
+            "vote": {"term": 6, "voted_for": 3, "committed": has_won},
+            "first": 3, "last": 8, "committed": at(5, 7), "applied": at(4, 6), "purged": at(1, 2),
         });
         let expected = format!(
             "REPLICA 2

@@ -167,7 +167,9 @@ async fn a_replica_that_refuses_the_upload_ends_the_restore() {
         let cluster = Scripted::start().await;
         let upload = json!({"upload": {"backup": write_backup(&cluster, 1), "incarnation": 8}});
         cluster.replicas.iter().for_each(|it| it.amend("GET /admin/restore", upload.clone()));
-        cluster.replica(2).amend("GET /admin/restore", json!({"upload": {"backup": "another", "incarnation": 8}}));
+        // It is restarting at first, and has the upload of another backup.
+        let view = json!({"id": 2, "cluster_id": CLUSTER, "upload": {"backup": "another", "incarnation": 8}});
+        cluster.replica(2).reply("GET /admin/restore", [Err(ErrorKind::Internal), Ok(view)]);
         cluster.replica(2).reply(&format!("POST {UPLOAD_PATH}"), [Err(kind)]);
         let reason = "cannot restore backup, and no replica has stopped: replica 2 refused the backup: ";
         ended(&cluster.run(&with_consent()).await, code, reason);

@@ -234,8 +234,8 @@ impl Scripted {
         fs::write(&path, fs::read_to_string(&path).unwrap().replace(from, to)).unwrap();
     }
 
-    /// Removes from some output what differs between runs: the path of the binary, the flags that select the cluster, the
-    /// padding of tables, and the notes of a slow machine. A process's address becomes its name, such as `<replica-1>`.
+    /// Removes from some output what differs between runs: the path of the binary, the flags that select the cluster,
+    /// the padding of tables, and the notes of a slow machine. An address becomes a name, such as `<replica-1>`.
     pub(super) fn plain(&self, output: &[u8]) -> String {
         let word = |path: PathBuf| shell_word(path.to_str().unwrap());
         let binary = PathBuf::from(env!("CARGO_BIN_EXE_bazaar"));

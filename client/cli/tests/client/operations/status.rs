@@ -32,8 +32,8 @@ async fn the_wide_report_has_each_replica_s_own_figures() {
     let cluster = Scripted::start().await;
     for (id, replica) in (1..).zip(&cluster.replicas) {
         let health = json!({
-            "last_log_index": 40 - id, "committed": 30 - id, "applied": 20 - id, "orders": 10 - id, "corrupt_copies": id / 3,
-            "warnings": {"catalog": ["its disk is almost full"]},
+            "last_log_index": 40 - id, "committed": 30 - id, "applied": 20 - id, "orders": 10 - id,
+            "corrupt_copies": id / 3, "warnings": {"catalog": ["its disk is almost full"]},
         });
         replica.amend("GET /health", with(health, linked_to(&[&cluster.frontend.address()])));
         replica

@@ -20,7 +20,7 @@ use crate::support::{ended, in_time};
 /// More than the command reads ahead, and than a pipe holds.
 const LARGE_BYTES: usize = 1_000_000;
 
-/// Writes a backup, and makes the processes follow a restore of it, each a little late. Returns the list of their steps.
+/// Writes a backup, and makes the processes follow a restore of it, each a little late. Returns their steps.
 fn prepare(cluster: &Scripted, bytes: Vec<u8>) -> Arc<Mutex<Vec<String>>> {
     let backup = save(cluster, &bytes);
     let steps = Arc::new(Mutex::new(Vec::new()));
@@ -46,7 +46,7 @@ fn prepare(cluster: &Scripted, bytes: Vec<u8>) -> Arc<Mutex<Vec<String>>> {
             let orders = json!({"log_end": {"term": 5, "index": 20 + id % 3}, "total": 9, "not_in_backup": 5});
             let set_aside = json!({"cluster_id": CLUSTER, "directory": format!("old-{id}"), "orders": orders});
             let switched = json!({"plan": request["plan"], "set_aside": set_aside});
-            own.amend_after("GET /health", [3, 0, 2][id - 1], json!({"cluster_id": new, "orders": 4}));
+            own.amend_after("GET /health", [4, 0, 2][id - 1], json!({"cluster_id": new, "orders": 4}));
             let view = json!({"cluster_id": new, "upload": null, "switched": switched});
             own.amend_after("GET /admin/restore", usize::from(id == 2), view);
             if id == 1 {
@@ -93,7 +93,8 @@ async fn a_restore_switches_one_replica_first_and_a_rerun_keeps_the_new_cluster(
         "cluster {new} was already restored from this backup; nothing changed\nthat earlier restore {set_aside}"
     );
     assert_eq!(cluster.plain(&rerun.stdout), unpadded(&expected));
-    let offer = "to restore the backup again, which undoes all later orders, holds and stock changes, stop the clients and add:";
+    let offer = "to restore the backup again, which undoes all later orders, holds and stock changes, \
+                 stop the clients and add:";
     assert_eq!(cluster.plain(&rerun.stderr), format!("{offer} --discard-orders {new}"));
     assert_eq!(cluster.plain(&cluster.run(&format!("{line} --output json")).await.stderr), "");
 
