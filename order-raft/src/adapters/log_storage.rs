@@ -119,3 +119,30 @@ impl RaftLogReader<TypeConfig> for LogStore {
 fn owned<R: RangeBounds<u64>>(range: &R) -> (Bound<u64>, Bound<u64>) {
     (range.start_bound().cloned(), range.end_bound().cloned())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::log_store::test_entries::{blank, log_id};
+
+    #[tokio::test]
+    async fn a_truncation_removes_exactly_the_later_entries_for_good() {
+        let directory = tempfile::tempdir().unwrap();
+        let open = || LogStore::open(&directory.path().join("raft"), |fault| panic!("{fault}")).unwrap();
+        let mut log = open();
+        log.write_entries((0..=5).map(|index| blank(1, index))).unwrap();
+        let purged = Some(log_id(1, 1));
+        log.purge(log_id(1, 1)).await.unwrap();
+        log.purge(log_id(1, 0)).await.unwrap();
+        for (kept, last) in [(Some(7), Some(5)), (Some(5), Some(5)), (Some(4), Some(4)), (None, None)] {
+            log.truncate_after(kept.map(|index| log_id(1, index))).await.unwrap();
+            let expected = LogBounds { first: last.and(Some(2)), last: last.map(|index| log_id(1, index)), purged };
+            assert_eq!(log.bounds(), expected, "after {kept:?}");
+            if kept < Some(5) {
+                log.close().await.unwrap();
+                log = open();
+                assert_eq!(log.bounds(), expected, "after {kept:?} and a restart");
+            }
+        }
+    }
+}

@@ -151,4 +151,14 @@ mod tests {
         let pays = |round_trip, commit| is_worthwhile(Duration::from_micros(round_trip), Duration::from_micros(commit));
         assert_eq!([pays(1_000, 2_500), pays(100, 1_300), pays(1_000, 50_000)], [true, false, false]);
     }
+
+    #[test]
+    fn an_announcement_keeps_its_place_until_its_entry_is_exposed() {
+        let of = |index| Announcement { entry: bazaar_protocol::LogPosition { term: 1, index }, stocks: Vec::new() };
+        let last = ANNOUNCEMENTS_MAX as u64;
+        let mut announcer = Announcer::default();
+        assert!((1..=last).all(|index| announcer.add(&of(index), 0)));
+        assert!(!announcer.add(&of(last + 1), 0));
+        assert_eq!([2, 3].map(|more| announcer.add(&of(last + more), 1)), [true, false]);
+    }
 }

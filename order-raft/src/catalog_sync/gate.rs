@@ -179,3 +179,48 @@ pub async fn sleep_until(instant: Option<tokio::time::Instant>) {
         None => std::future::pending().await,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::state_machine::tests::{list_many, open_for_tasks};
+
+    const HOUR: Duration = Duration::from_secs(3_600);
+    const APPLIED: u64 = 3;
+
+    /// The gate of a new leader in term 5.
+    fn gate() -> Gate {
+        let (_, state) = open_for_tasks();
+        list_many(&state, APPLIED as usize, 1);
+        let gate = Gate::new(LeaseConfig { ttl_ms: 3_600_000, ..LeaseConfig::default() }, state, Clock::start());
+        gate.set_term(Some(5));
+        gate
+    }
+
+    #[test]
+    fn a_lease_needs_the_current_term_and_has_a_floor_that_is_not_below_anything_applied() {
+        let gate = gate();
+        let floor = |term, committed| gate.grant(term, MonotonicTime::ZERO.plus(HOUR), committed).map(|it| it.floor);
+        assert_eq!([floor(4, 1), floor(6, 1), floor(5, 1), floor(5, 7)], [None, None, Some(APPLIED), Some(7)]);
+    }
+
+    #[test]
+    fn waiting_responses_are_woken_by_each_release_and_by_the_end_of_the_term() {
+        let gate = gate();
+        let after = |change: fn(&Gate)| {
+            let changed = gate.watch();
+            change(&gate);
+            (changed.has_changed().unwrap(), gate.released())
+        };
+        assert_eq!(after(|gate| gate.exposed(1)), (true, 1));
+        assert_eq!(after(|gate| gate.covered(2)), (true, 2));
+        assert_eq!(after(|gate| gate.covered(2)), (false, 2));
+        assert_eq!(after(|gate| gate.earlier_leases_end(4, MonotonicTime::ZERO)), (false, 2));
+        assert!(!gate.has_outlasted_predecessors(5));
+        assert_eq!(after(|gate| gate.earlier_leases_end(5, MonotonicTime::ZERO)), (true, APPLIED));
+        assert_eq!([4, 5, 6].map(|term| gate.has_outlasted_predecessors(term)), [false, true, false]);
+        assert_eq!(after(|gate| gate.set_term(None)), (true, 2));
+    }
+}

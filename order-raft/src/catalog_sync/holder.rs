@@ -159,6 +159,11 @@ impl CatalogHolder {
         admits && !self.has_rival()
     }
 
+    #[cfg(test)]
+    pub(super) fn is_suspended(&self) -> bool {
+        self.known.lock().budget.is_suspended()
+    }
+
     /// Records that the connected catalog has just been granted a lease of this duration.
     pub(super) fn granted(&self, duration: Duration) {
         let mut known = self.known.lock();
@@ -210,5 +215,134 @@ impl CatalogHolder {
             Some(link) => known.budget.status(link.round_trip(), self.clock.now()),
             None => HolderStatus::disconnected("not connected to the leader"),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Instant;
+
+    use axum::response::Response;
+    use bazaar_protocol::internal::CatalogHello;
+    use bazaar_runtime::{link::Hello, security::tls::Identity};
+
+    use super::*;
+
+    const HOUR: Duration = Duration::from_secs(3_600);
+    const RIVAL: &str = "a second catalog is running; stop one";
+
+    /// A holder that never takes a slow test for a stall of its own.
+    fn with_ttl(ttl: Duration) -> (Arc<CatalogHolder>, mpsc::Receiver<CatalogLink>) {
+        let leases = LeaseConfig { ttl_ms: ttl.as_millis() as u64, renew_ms: 86_400_000, ..LeaseConfig::default() };
+        CatalogHolder::new(leases, Clock::start())
+    }
+
+    /// The link stays open as long as the response exists, unless the holder closes it.
+    fn connect(holder: &CatalogHolder, incarnation: u64) -> Result<(LinkSender<ReplicaToCatalog>, Response), ApiError> {
+        let details = CatalogHello { incarnation };
+        let hello =
+            Hello { from: Identity::Catalog, to: Identity::Replica(1), cluster: None, binary_version: 1, details };
+        let (response, link) = hello.accept(&"c".parse().unwrap());
+        let sender = link.sender();
+        holder.connect(incarnation, link).map(|()| (sender, response))
+    }
+
+    fn problem(status: HolderStatus) -> (Option<String>, bool) {
+        (status.problem, status.is_slow)
+    }
+
+    #[tokio::test]
+    async fn a_new_link_replaces_the_old_one_unless_too_many_are_waiting() {
+        let (holder, _links) = with_ttl(HOUR);
+        let disconnected = HolderStatus::disconnected("not connected to the leader");
+        assert_eq!((holder.has_connected(), holder.status()), (false, disconnected.clone()));
+        let links = [(); NEW_LINKS_MAX].map(|()| connect(&holder, 1).unwrap());
+        let refused = connect(&holder, 1).map(drop).unwrap_err();
+        assert!(refused.kind == ErrorKind::Overloaded && refused.message.contains("cannot accept"), "{refused}");
+        let ((newest, _), replaced) = links.split_last().unwrap();
+        assert!(newest.is_open() && !replaced.iter().any(|(link, _)| link.is_open()));
+        assert_eq!(problem(holder.status()), (None, false));
+        newest.close();
+        assert_eq!((holder.has_connected(), holder.status()), (true, disconnected));
+    }
+
+    #[tokio::test]
+    async fn a_second_catalog_is_reported_and_stops_all_leases_for_the_length_of_one() {
+        let (holder, _links) = with_ttl(HOUR);
+        let (first, _open) = connect(&holder, 1).unwrap();
+        assert!(holder.admits());
+        let refused = connect(&holder, 2).map(drop).unwrap_err();
+        assert!(refused.kind == ErrorKind::Overloaded && refused.message.contains("another catalog"), "{refused}");
+        assert!(first.is_open() && !holder.admits());
+        assert_eq!(problem(holder.status()), (Some(RIVAL.into()), false));
+
+        let (_, until) = holder.known.lock().rival.unwrap();
+        assert!(until.since_origin() >= HOUR * 11 / 10, "the margin for clock drift is missing");
+        holder.known.lock().rival = Some((2, holder.clock.now()));
+        assert!(holder.admits());
+        assert_eq!(problem(holder.status()), (None, false));
+    }
+
+    #[tokio::test]
+    async fn a_catalog_that_takes_over_from_a_silent_one_starts_without_its_problems() {
+        // Without a TTL, no catalog can still hold a lease.
+        let (holder, _links) = with_ttl(Duration::ZERO);
+        let later = holder.clock.now().plus(HOUR);
+        let loses_contact = || problem(holder.status_as_follower()) == (Some("loses contact".into()), true);
+        connect(&holder, 1).unwrap();
+        holder.known.lock().rival = Some((2, later));
+        holder.known.lock().interrupted_until = later;
+        connect(&holder, 1).unwrap();
+        assert!(holder.has_rival() && loses_contact());
+        connect(&holder, 2).unwrap();
+        assert!(!holder.has_rival());
+        assert_eq!(problem(holder.status_as_follower()), (None, false));
+    }
+
+    #[tokio::test]
+    async fn a_gap_in_the_lease_requests_is_remembered_for_two_leases() {
+        let ttl = Duration::from_millis(4);
+        let [(silent, _), (punctual, _)] = [ttl, HOUR].map(with_ttl);
+        tokio::time::sleep(ttl).await;
+        let before = silent.clock.now();
+        silent.tick();
+        punctual.tick();
+        let until = silent.known.lock().interrupted_until;
+        assert!((before.plus(2 * ttl)..=silent.clock.now().plus(2 * ttl)).contains(&until));
+        assert_eq!(problem(punctual.status_as_follower()), (None, false));
+    }
+
+    #[test]
+    fn a_new_commit_time_counts_for_a_quarter_of_the_average() {
+        let (holder, _links) = with_ttl(HOUR);
+        assert_eq!(holder.commit_time(), Duration::ZERO);
+        for (took, average) in [(8, 8), (48, 18), (2, 14)] {
+            holder.commit_took(Duration::from_millis(took));
+            assert_eq!(holder.commit_time(), Duration::from_millis(average));
+        }
+    }
+
+    #[tokio::test]
+    async fn only_a_delay_under_a_lease_suspends_the_catalog_and_only_a_new_process_is_forgiven() {
+        let ttl = Duration::from_millis(20);
+        let [leased, restarted, unleased] = [(); 3].map(|()| with_ttl(ttl));
+        for (holder, _) in [&leased, &restarted, &unleased] {
+            connect(holder, 1).unwrap();
+        }
+        for (holder, _) in [&leased, &restarted] {
+            holder.granted(HOUR);
+            // A shorter lease does not end the first one.
+            holder.granted(Duration::ZERO);
+        }
+        tokio::time::sleep(2 * ttl).await;
+        connect(&restarted.0, 2).unwrap();
+        let suspended_at = Instant::now();
+        let suspended = [&leased, &restarted, &unleased].map(|(holder, _)| {
+            holder.acknowledged(MonotonicTime::ZERO);
+            holder.is_suspended()
+        });
+        assert_eq!(suspended, [true, true, false]);
+        assert!(restarted.0.admits() && unleased.0.admits());
+        assert!(!leased.0.admits() || suspended_at.elapsed() >= 3 * ttl, "the suspension has ended early");
     }
 }

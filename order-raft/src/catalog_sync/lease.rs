@@ -253,4 +253,45 @@ mod tests {
         assert_eq!(release.released(APPLIED, at(9_000)), 0);
         assert_eq!(release.next_change(at(0)), None);
     }
+
+    #[test]
+    fn nothing_is_released_before_it_is_applied() {
+        let mut release = leader();
+        release.grant(at(3_000), APPLIED + 1, at(2_000)).unwrap();
+        assert_eq!(release.released(APPLIED, at(2_500)), APPLIED);
+        release.exposed(APPLIED + 2);
+        assert_eq!([0, 2_500].map(|time| release.released(APPLIED, at(time))), [APPLIED; 2]);
+    }
+
+    #[test]
+    fn only_an_index_beyond_all_covered_and_exposed_ones_is_news() {
+        let mut release = leader();
+        assert_eq!([5, 5, 4].map(|index| release.covered(index)), [true, false, false]);
+        assert_eq!(release.released(APPLIED, at(0)), 5);
+        release.exposed(8);
+        assert_eq!([7, 8, 9].map(|index| release.covered(index)), [false, false, true]);
+        assert_eq!((release.released(APPLIED, at(0)), release.catalog_exposed()), (9, 8));
+    }
+
+    /// A time that has passed would make the waiting tasks spin.
+    #[test]
+    fn the_next_change_is_always_in_the_future() {
+        let mut release = leader();
+        release.grant(at(1_500), 40, at(500)).unwrap();
+        let next = [1_099, 1_100, 1_599, 1_600].map(|time| release.next_change(at(time)));
+        assert_eq!(next, [Some(at(1_100)), Some(at(1_600)), Some(at(1_600)), None]);
+    }
+
+    #[test]
+    fn exactly_what_has_expired_is_forgotten() {
+        let mut release = leader();
+        release.grant(at(1_500), 40, at(500)).unwrap();
+        for (now, waits, grants) in [(1_099, true, 1), (1_100, false, 1), (1_599, false, 1), (1_600, false, 0)] {
+            let mut later = release.clone();
+            later.forget_past(at(now));
+            assert_eq!((later.waits_for_predecessors(at(0)), later.grants.len()), (waits, grants), "at {now}");
+        }
+        release.grant(at(2_600), 50, at(1_600)).unwrap();
+        assert_eq!(release.grants.len(), 1, "a leader would collect ten grants a second");
+    }
 }

@@ -341,4 +341,54 @@ mod tests {
             assert!(!publisher.is_caught_up());
         }
     }
+
+    #[test]
+    fn a_catalog_gets_no_lease_once_its_copy_is_in_doubt() {
+        let now = MonotonicTime::ZERO;
+        let other = Some(serde_json::from_str("7").unwrap());
+        for (event, next) in [
+            (PublisherEvent::Missing, PublisherEffect::SendInventory),
+            (PublisherEvent::Replied { reply: at_index(4), expected: other }, PublisherEffect::DiscardCopy),
+            (PublisherEvent::Replied { reply: at_index(4), expected: None }, PublisherEffect::SendInventory),
+        ] {
+            let mut publisher = leading(3);
+            publisher.step(reply(3), now);
+            publisher.step(PublisherEvent::Applied(4), now);
+            assert_eq!(publisher.step(event, now), [next]);
+            assert_eq!(publisher.acknowledged_until(now), None);
+        }
+    }
+
+    /// Another leader may have published in between.
+    #[test]
+    fn each_new_term_starts_with_the_catalogs_position() {
+        let mut publisher = leading(3);
+        publisher.step(reply(3), MonotonicTime::ZERO);
+        assert_eq!(publisher.step(PublisherEvent::Leading(true), MonotonicTime::ZERO), [PublisherEffect::AskPosition]);
+        assert!(!publisher.is_caught_up());
+    }
+
+    #[test]
+    fn a_catalog_catches_up_under_load_with_a_batch_but_not_with_an_inventory() {
+        let now = MonotonicTime::ZERO;
+        for gets_inventory in [false, true] {
+            let mut publisher = leading(3);
+            publisher.step(reply(1), now);
+            if gets_inventory {
+                publisher.step(PublisherEvent::Missing, now);
+            }
+            publisher.step(PublisherEvent::Applied(4), now);
+            publisher.step(reply(3), now);
+            assert_eq!(publisher.is_caught_up(), !gets_inventory);
+        }
+    }
+
+    #[test]
+    fn a_catalog_that_is_slow_to_expose_a_batch_stays_caught_up() {
+        let mut publisher = leading(3);
+        publisher.step(reply(3), MonotonicTime::ZERO);
+        publisher.step(PublisherEvent::Applied(4), MonotonicTime::ZERO);
+        publisher.step(reply(3), MonotonicTime::ZERO);
+        assert!(publisher.is_caught_up());
+    }
 }

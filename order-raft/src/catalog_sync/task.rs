@@ -384,11 +384,17 @@ mod tests {
         security::tls::{Connector, Identity},
         serve,
     };
-    use bazaar_shop::digest::StocksChecksum;
+    use bazaar_shop::{Command, digest::StocksChecksum};
     use tokio::net::TcpListener;
 
     use super::*;
-    use crate::state_machine::tests::{list_many, open_for_tasks};
+    use crate::{
+        metrics::tests::events_of,
+        node::tests::wait_until,
+        state_machine::tests::{apply, list_many, listing, open_for_tasks},
+    };
+
+    const HOUR: Duration = Duration::from_secs(3_600);
 
     /// The catalog's end of the link to a publish task.
     struct Catalog(Link<CatalogToReplica, ReplicaToCatalog>);
@@ -396,25 +402,36 @@ mod tests {
     impl Catalog {
         /// Starts the publish task of a leader with this state, and connects to it.
         async fn connect(directory: &std::path::Path, state: &Arc<ReplicatedState>) -> (Self, Arc<Gate>) {
+            let (catalog, gate, _) = Self::connect_with(LeaseConfig::default(), directory, state).await;
+            (catalog, gate)
+        }
+
+        /// Each lease that the task grants lasts an hour.
+        async fn connect_with(
+            leases: LeaseConfig,
+            directory: &std::path::Path,
+            state: &Arc<ReplicatedState>,
+        ) -> (Self, Arc<Gate>, Arc<CatalogHolder>) {
             let clock = Clock::start();
-            let gate = Arc::new(Gate::new(LeaseConfig::default(), Arc::clone(state), clock));
+            let gate = Arc::new(Gate::new(leases, Arc::clone(state), clock));
             gate.set_term(Some(1));
-            let (holder, links) = CatalogHolder::new(LeaseConfig::default(), clock);
+            let (holder, links) = CatalogHolder::new(leases, clock);
             let task = PublishTask {
                 log: LogStore::open(&directory.join("raft"), |_| {}).unwrap(),
                 state: Arc::clone(state),
                 gate: Arc::clone(&gate),
                 holder: Arc::clone(&holder),
-                grant: Box::new(|_| None),
+                grant: Box::new(|_| Some(LeaseGrant { duration: HOUR, floor: 0 })),
                 quorum_acked_at: Box::new(|| None),
                 clock,
             };
             tokio::spawn(task.run(links, CancellationToken::new()));
+            let acceptor = Arc::clone(&holder);
             let accept = async move |request: Request| {
                 let (response, link) = Hello::<CatalogHello>::of(&request, Identity::Replica(1), &"c".parse().unwrap())
                     .unwrap()
                     .accept(&"c".parse().unwrap());
-                holder.connect(1, link).unwrap();
+                acceptor.connect(1, link).unwrap();
                 response
             };
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -426,7 +443,7 @@ mod tests {
                 Self(dialer.dial(CatalogHello { incarnation: 1 }, Some(&"c".parse().unwrap())).await.unwrap());
             let question = catalog.receive().await;
             assert!(matches!(question, ReplicaToCatalog::Batch { batch, .. } if batch == PublishBatch::empty()));
-            (catalog, gate)
+            (catalog, gate, holder)
         }
 
         async fn receive(&mut self) -> ReplicaToCatalog {
@@ -464,5 +481,41 @@ mod tests {
         let (mut catalog, gate) = Catalog::connect(&other, &installed).await;
         assert!(catalog.reply(4, state.checksum_at(4).unwrap()).await == ReplicaToCatalog::Inventory(inventory));
         assert_eq!(gate.catalog_exposed(), 0);
+    }
+
+    #[tokio::test]
+    async fn a_catalog_that_delays_a_trade_is_suspended_unless_it_waited_for_frontends() {
+        let leases = LeaseConfig { ttl_ms: 20, renew_ms: 3_600_000, ..LeaseConfig::default() };
+        let (directory, state) = open_for_tasks();
+        list_many(&state, 1, 1);
+        let (mut catalog, gate, holder) = Catalog::connect_with(leases, &directory, &state).await;
+        holder.commit_took(Duration::ZERO);
+        catalog.reply(1, state.checksum_at(1).unwrap()).await;
+        let asked_at = Duration::from_secs(7);
+        catalog.0.send(&CatalogToReplica::Renew { asked_at }, None);
+        let grant = LeaseGrant { duration: HOUR, floor: 0 };
+        assert_eq!(catalog.receive().await, ReplicaToCatalog::Granted { asked_at, grant });
+
+        for (index, waited_for_frontends, is_suspended) in [(2, HOUR, false), (3, Duration::ZERO, true)] {
+            apply(&state, index, &Command::new(vec![listing(&format!("L{index}"), 1)]));
+            assert!(matches!(catalog.receive().await, ReplicaToCatalog::Batch { .. }));
+            tokio::time::sleep(2 * leases.ttl()).await;
+            let checksum = state.checksum_at(index).unwrap();
+            let reply = PublishReply { applied: index, exposed: index, checksum, needs_inventory: false };
+            catalog.0.send(&CatalogToReplica::Published { reply, waited_for_frontends }, None);
+            wait_until("the reply is handled", || gate.catalog_exposed() == index).await;
+            assert_eq!(holder.is_suspended(), is_suspended);
+        }
+    }
+
+    #[tokio::test]
+    async fn entries_that_wait_for_a_catalog_that_has_gone_count_as_failures() {
+        let leases = LeaseConfig { renew_ms: 1, ..LeaseConfig::default() };
+        let (directory, state) = open_for_tasks();
+        list_many(&state, 1, 1);
+        let (catalog, ..) = Catalog::connect_with(leases, &directory, &state).await;
+        let before = events_of(&metrics::PUBLISH_FAILURES);
+        drop(catalog);
+        wait_until("a failure is counted", || events_of(&metrics::PUBLISH_FAILURES) > before).await;
     }
 }

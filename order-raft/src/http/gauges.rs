@@ -85,3 +85,138 @@ fn update_files(replica: &Replica) {
     }
     SNAPSHOT_AGE.gauge().set(replica.state.snapshot_age().map_or(f64::NAN, |age| age.as_secs_f64()));
 }
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use bazaar_runtime::storage::disk::Room;
+    use bazaar_shop::{Operation, Side, operation::NewBasket, version::FIRST};
+
+    use super::{Replica, update};
+    use crate::{
+        metrics::tests::Gauges,
+        node::tests::{Cluster, LEADER, buy, in_time, wait_until},
+        raft::fault::Fault,
+        state_machine::tests::{key, trade},
+    };
+
+    /// Scrapes until these gauges, which all start with `bazaar_order_`, have these values. Returns that scrape.
+    async fn expect(replica: &Replica, prepare: impl Fn(), expected: &[(&str, f64)]) -> Gauges {
+        let gauges = Gauges::default();
+        let matches = |(name, value): &(&str, f64)| {
+            gauges.get(&format!("bazaar_order_{name}")).is_some_and(|found| found.total_cmp(value).is_eq())
+        };
+        wait_until(&format!("the gauges are {expected:?}"), || {
+            prepare();
+            gauges.record(|| update(replica));
+            expected.iter().all(matches)
+        })
+        .await;
+        gauges
+    }
+
+    #[tokio::test]
+    async fn the_gauges_of_a_leader_show_its_log_its_followers_and_its_problems() {
+        let cluster = Cluster::start_with_version(2, FIRST).await;
+        let replica = &*cluster.replica;
+        let released = cluster.state.applied_index();
+        let hold = NewBasket {
+            key: key("hold"),
+            lines: vec![trade("k", "A", Side::Buy, 1).line()],
+            account: None,
+            is_account_implied: false,
+            reference: None,
+            hold_seconds: Some(3_600),
+        };
+        let command = |operations: Vec<Operation>| bazaar_shop::Command {
+            version: FIRST,
+            time: cluster.node.clock.now(),
+            operations,
+        };
+        let first = command((1..=7).map(buy).chain([Operation::Basket(hold)]).collect());
+        let snapshot = cluster.write_command(&first).await.log_index;
+        in_time(replica.purger.compact_log()).await.unwrap();
+        let applied = cluster.write_command(&command(Vec::new())).await.log_index as f64;
+        let healthy = [
+            ("is_leader", 1.0),
+            ("leader_id", LEADER as f64),
+            ("role leader", 1.0),
+            ("role follower", 0.0),
+            ("role candidate", 0.0),
+            ("role learner", 0.0),
+            ("term", cluster.node.status().term as f64),
+            ("ready", 1.0),
+            ("voters", 3.0),
+            ("awaits_finalizing", 1.0),
+            ("orders", 7.0),
+            ("open_holds", 1.0),
+            ("last_log_index", applied),
+            ("committed_index", applied),
+            ("applied_index", applied),
+            ("released_index", released as f64),
+            ("snapshot_index", snapshot as f64),
+            ("follower_lag_entries 1", 0.0),
+            ("follower_lag_seconds 1", 0.0),
+            ("no_space", 0.0),
+            ("corrupt", 0.0),
+            ("corrupt_copies", 0.0),
+            ("problems", 0.0),
+        ];
+        let gauges = expect(replica, || {}, &healthy).await;
+        assert_eq!(gauges.get(&format!("bazaar_order_follower_lag_entries {LEADER}")), None);
+        assert_eq!(gauges.get("bazaar_order_state_bytes"), Some(cluster.state.file_bytes().unwrap() as f64));
+        assert!(gauges.get("bazaar_log_file_bytes").is_some() && gauges.get("bazaar_data_free_bytes").is_some());
+        for age in ["bazaar_order_snapshot_age_seconds", "bazaar_order_quorum_ack_age_seconds"] {
+            assert!(gauges.get(age) > Some(0.0), "{age}");
+        }
+
+        cluster.stall(0);
+        cluster.write_entries(2).await;
+        let lag = || replica.view.members().members[0].lag_ms.unwrap() as f64 / 1_000.0;
+        wait_until("the follower is behind", || lag() > 0.0).await;
+        let least = lag();
+        let gauges = expect(replica, || {}, &[("follower_lag_entries 1", 2.0), ("follower_lag_entries 2", 0.0)]).await;
+        assert!((least..=lag()).contains(&gauges.get("bazaar_order_follower_lag_seconds 1").unwrap()));
+
+        cluster.stall(1);
+        let command = crate::raft::types::LogCommand::encode(&command(Vec::new()));
+        let mut uncommitted = Box::pin(replica.view.raft.client_write(command));
+        assert!(futures::poll!(&mut uncommitted).is_pending());
+        let log = [("last_log_index", applied + 3.0), ("committed_index", applied + 2.0)];
+        expect(replica, || {}, &log).await;
+
+        for copy in ["corrupt-1", "corrupt-2"].map(|name| replica.data.join(name)) {
+            fs::create_dir(&copy).unwrap();
+            fs::write(copy.join("CORRUPT"), "").unwrap();
+        }
+        // The replica keeps replacing this value with what it measures on the real disk.
+        let fill_disk = || *replica.condition.room.lock() = Room::Exhausted;
+        expect(replica, fill_disk, &[("no_space", 1.0), ("corrupt_copies", 2.0), ("corrupt", 0.0)]).await;
+        cluster.state.note_old_corruption(Fault::corrupt("a bad block"));
+        let gauges = expect(replica, fill_disk, &[("corrupt", 1.0)]).await;
+        assert!(gauges.get("bazaar_order_problems") >= Some(2.0));
+    }
+
+    #[tokio::test]
+    async fn a_follower_shows_none_of_the_values_that_only_a_leader_knows() {
+        let cluster = Cluster::start(0).await;
+        let _leader = cluster.follow("unused:1").await;
+        let expected = [
+            ("is_leader", 0.0),
+            ("leader_id", 1.0),
+            ("role leader", 0.0),
+            ("role follower", 1.0),
+            ("ready", 0.0),
+            ("awaits_finalizing", 0.0),
+            ("released_index", 0.0),
+            ("snapshot_index", 0.0),
+        ];
+        let gauges = expect(&cluster.replica, || {}, &expected).await;
+        for name in
+            ["quorum_ack_age_seconds", "snapshot_age_seconds", "follower_lag_entries 1", "follower_lag_seconds 1"]
+        {
+            assert!(gauges.get(&format!("bazaar_order_{name}")).unwrap().is_nan(), "{name}");
+        }
+    }
+}

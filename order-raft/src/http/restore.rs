@@ -200,3 +200,113 @@ async fn warn_while_unused(upload: PathBuf) {
 fn without_controls(text: &str) -> String {
     text.replace(char::is_control, "\u{fffd}")
 }
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use bazaar_protocol::{ApiError, config::ClusterConfig};
+    use bazaar_runtime::{Caller, HttpLimits, serve};
+    use bytes::Bytes;
+    use clap::Parser;
+    use serde_json::{Value, json};
+    use tempfile::TempDir;
+    use tokio::net::TcpListener;
+
+    use super::*;
+    use crate::node::tests::{Cluster, LEADER, buy};
+
+    const CONFIG: &str = "[[replica]]\nid = 1\nservice = '127.0.0.1:1'\npeers = '127.0.0.1:2'\nadmin = '127.0.0.1:3'\n";
+    const CONSENT: &str = "/admin/restore/backup?discard_orders=old";
+
+    #[derive(Parser)]
+    struct Arguments {
+        #[command(flatten)]
+        common: CommonArgs,
+    }
+
+    /// The restore routes of a replica of the cluster `old`. Its configuration file is in its data directory.
+    struct Routes {
+        url: String,
+        data: TempDir,
+        stop: CancellationToken,
+    }
+
+    impl Routes {
+        async fn start() -> Self {
+            let data = TempDir::new().unwrap();
+            let config = data.path().join("cluster.toml");
+            fs::write(&config, CONFIG).unwrap();
+            let arguments = Arguments::parse_from(["replica", "--config", config.to_str().unwrap()]).common;
+            let replica = ClusterConfig::parse(CONFIG).unwrap().replicas.remove(0);
+            let stop = CancellationToken::new();
+            let restorer = Restorer::new(replica, data.path().to_owned(), Some(arguments), stop.clone());
+            let routes = restorer.routes(|| "old".parse().ok(), &Tls::default(), &Auth::load(None).unwrap());
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let url = format!("http://{}", listener.local_addr().unwrap());
+            tokio::spawn(serve(listener, routes, HttpLimits::default(), CancellationToken::new()));
+            Self { url, data, stop }
+        }
+
+        async fn post(&self, path: &str, body: impl Into<Bytes>) -> Result<RestoreView, ApiError> {
+            let response = Caller::new().post(format!("{}{path}", self.url)).body(body.into()).send().await.unwrap();
+            let mut body: Value = response.json().await.unwrap();
+            serde_json::from_value(body["data"].take())
+                .map_err(|_| serde_json::from_value(body["error"].take()).unwrap())
+        }
+
+        async fn switch(&self) -> Result<RestoreView, ApiError> {
+            self.post(RESTORE_PATH, json!({"plan": null, "discard_orders": "old"}).to_string()).await
+        }
+    }
+
+    #[tokio::test]
+    async fn an_upload_needs_consent_and_replaces_only_that_of_another_backup() {
+        let cluster = Cluster::start(0).await;
+        let url = format!("http://{}/admin/backup", cluster.config.replica(LEADER).unwrap().admin);
+        let backup = async || Caller::new().post(&url).send().await.unwrap().bytes().await.unwrap();
+        let routes = Routes::start().await;
+        let refused = routes.post(UPLOAD_PATH, "").await.unwrap_err();
+        assert!(
+            refused.kind == ErrorKind::WrongCluster && refused.message.contains("--discard-orders old"),
+            "{refused}"
+        );
+
+        let first = backup().await;
+        let stored = routes.post(CONSENT, first.clone()).await.unwrap().upload.unwrap();
+        assert_eq!(routes.post(CONSENT, first).await.unwrap().upload.as_ref(), Some(&stored), "a plan may name it");
+        cluster.write(vec![buy(1)]).await;
+        let replaced = routes.post(CONSENT, backup().await).await.unwrap().upload.unwrap();
+        assert!(replaced.backup != stored.backup && replaced.incarnation != stored.incarnation);
+        assert!(!routes.stop.is_cancelled());
+    }
+
+    #[tokio::test]
+    async fn a_replica_that_could_not_restart_takes_no_upload_and_does_not_stop() {
+        let routes = Routes::start().await;
+        let config = routes.data.path().join("cluster.toml");
+        let missing_files = format!("{CONFIG}[tls]\nca = 'ca.pem'\ncertificate = 'own.pem'\nkey = 'own.key'\n");
+        for (text, reasons) in [
+            ("no configuration".into(), ["it could not restart", "cluster.toml"]),
+            (missing_files, ["it could not restart", ".pem"]),
+            (CONFIG.replace(":2", ":4"), ["its addresses in the configuration have changed", "restart it first"]),
+        ] {
+            fs::write(&config, text).unwrap();
+            for error in [routes.post(CONSENT, "").await.unwrap_err(), routes.switch().await.unwrap_err()] {
+                assert!(reasons.iter().all(|reason| error.message.contains(reason)), "{error}");
+            }
+            assert!(!routes.stop.is_cancelled());
+        }
+        fs::write(&config, CONFIG).unwrap();
+        let plan = json!({"cluster_id": "old", "backup": "", "last_basket": 0, "members": [], "old_voters": []});
+        routes.post(RESTORE_PATH, json!({"plan": plan, "discard_orders": null}).to_string()).await.unwrap();
+        assert!(!routes.stop.is_cancelled(), "it already belongs to that cluster");
+        routes.switch().await.unwrap();
+        assert!(routes.stop.is_cancelled());
+    }
+
+    #[test]
+    fn an_error_cannot_control_the_operators_terminal() {
+        assert_eq!(without_controls("a\u{1b}[2J\nb"), "a\u{fffd}[2J\u{fffd}b");
+    }
+}

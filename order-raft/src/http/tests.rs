@@ -28,8 +28,9 @@ use crate::{
     raft::data_dir::REPLACEMENT_DIRECTORY,
     snapshot_dir::SnapshotDir,
     state_machine::{
+        families::FAMILIES,
         store::StateDb,
-        tests::{bulky_trades, listing},
+        tests::{add_rows_with_late_corruption, bulky_trades, listing},
     },
 };
 
@@ -89,6 +90,8 @@ async fn pages_of_orders_have_every_order_once() {
         let page = get(&cluster, &format!("/orders?{query}")).await.unwrap();
         (numbers(&page, "number"), page["next_after"].as_u64())
     };
+    assert_eq!(get(&cluster, "/orders/7").await.unwrap()["data"]["number"], 7);
+    assert_eq!(get(&cluster, "/orders/+7").await, invalid("an order number must be a whole number".into()));
     let default = PAGE_ORDERS_DEFAULT as u64;
     assert_eq!(page("after=0".into()).await, (Vec::from_iter(1..=default), Some(default)));
     assert_eq!(page(format!("limit={limit}")).await, (Vec::from_iter(1..=limit), Some(limit)));
@@ -219,6 +222,8 @@ async fn a_batch_is_refused_if_any_trade_requires_a_version_without_naming_the_c
     assert_eq!(cluster.state.totals().orders, 0);
     let named = caller.post(&url).header(headers::CLUSTER_ID, CLUSTER).json(&json!({"orders": [versioned, plain]}));
     assert_eq!(numbers(&named.send().await.unwrap().json().await.unwrap(), "transaction_number"), [1, 2]);
+    let unnamed = caller.post_json(&url, &json!({"orders": [plain]}), WAIT_MAX).await.unwrap();
+    assert_eq!(numbers(&unnamed, "transaction_number"), [2]);
 }
 
 /// Checks that `request` fails with this kind and a message that contains `reason`. Returns the outcome.
@@ -287,6 +292,21 @@ async fn a_repair_gets_no_state_that_would_fill_its_disk() {
         let ask = Caller::new().post(url(&cluster, replacement::STATE_PATH)).json(&request);
         refused(ask, ErrorKind::Overloaded, "its state is 1 MB; free up disk space").await;
     }
+    let exact = StateRequest { bytes_max: cluster.state.file_bytes().unwrap(), ..request };
+    let ask = Caller::new().post(url(&cluster, replacement::STATE_PATH)).json(&exact);
+    assert_eq!(ask.send().await.unwrap().status(), 200);
+}
+
+/// The checksums in the archive are those of the corrupt files, so the receiver might not notice.
+#[tokio::test]
+async fn a_corrupt_state_is_not_sent_and_gets_repaired() {
+    let cluster = Cluster::start(0).await;
+    add_rows_with_late_corruption(&cluster.state, FAMILIES[FAMILIES.len() - 1]);
+    refused(Caller::new().post(url(&cluster, "/admin/backup")), ErrorKind::Internal, "backup failed").await;
+    assert!(cluster.replica.condition.is_corrupt());
+    let request = StateRequest { cluster_id: CLUSTER.parse().unwrap(), through: 0, bytes_max: u64::MAX };
+    let ask = Caller::new().post(url(&cluster, replacement::STATE_PATH)).json(&request);
+    refused(ask, ErrorKind::Overloaded, "its state is corrupt too").await;
 }
 
 #[tokio::test]
@@ -299,6 +319,7 @@ async fn a_repeated_trade_gets_its_first_response_and_is_marked_as_a_replay() {
             let response = request.json(&json!({"name": name, "type": "buy", "quantity": 1})).send().await.unwrap();
             let is_marked = response.headers().contains_key(headers::IDEMPOTENCY_REPLAYED);
             assert_eq!((response.status().as_u16(), is_marked), (status, is_replay));
+            assert_eq!(response.headers()[headers::IDEMPOTENCY_KEY], name);
             let text = response.text().await.unwrap();
             assert!(text.contains(reason), "{text}");
         }
@@ -306,6 +327,10 @@ async fn a_repeated_trade_gets_its_first_response_and_is_marked_as_a_replay() {
     let keyless =
         Caller::new().post(url(&cluster, "/orders")).json(&json!({"name": "A", "type": "buy", "quantity": 1}));
     refused(keyless, ErrorKind::InvalidRequest, "send an Idempotency-Key header").await;
+    let batch = json!({"orders": [{"key": "k", "name": "A", "type": "buy", "quantity": 1}]});
+    let post = |name, value| Caller::new().post(url(&cluster, "/orders")).header(name, value).body(batch.to_string());
+    refused(post("if-match", "\"1\""), ErrorKind::InvalidRequest, "a batch cannot have If-Match").await;
+    refused(post("content-type", "text/plain"), ErrorKind::UnsupportedMediaType, "as application/json").await;
     assert_eq!(cluster.state.totals().orders, 1);
 }
 

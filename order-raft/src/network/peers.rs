@@ -293,7 +293,7 @@ impl Resent {
         self.bytes = 0;
     }
 
-    fn is_exceeded_by(&self, bytes: usize) -> bool {
+    pub(super) fn is_exceeded_by(&self, bytes: usize) -> bool {
         bytes >= self.bytes
     }
 }
@@ -426,5 +426,63 @@ mod tests {
         assert!(!resent.is_exceeded_by(300_000));
         resent.note_append(entry(8), 100);
         assert!(resent.is_exceeded_by(1));
+    }
+
+    fn peers() -> Arc<Peers> {
+        let mut config = ClusterConfig::parse(include_str!("../../../config/cluster.toml")).unwrap();
+        config.raft.leader_silence_ms = 5_000;
+        Peers::new(RaftId::initial(1), "c".parse().unwrap(), &config, Clock::start())
+    }
+
+    #[test]
+    fn a_shortened_lease_holds_only_in_its_own_term() {
+        let peers = peers();
+        *peers.short_lease.lock() = Some((4, Duration::from_millis(300)));
+        assert_eq!([3, 4, 5].map(|term| peers.lease(term).as_millis()), [1_000, 300, 1_000]);
+    }
+
+    #[test]
+    fn a_silent_leader_gets_more_time_after_a_pause_of_this_process() {
+        let peers = peers();
+        let [known, unknown] = [2, 3].map(RaftId::initial);
+        peers.get(known).state().heard_at = Some(Instant::now() - peers.leader_silence_max);
+        assert_eq!([known, unknown].map(|id| peers.liveness(id)), [Liveness::Silent, Liveness::Unknown]);
+        let resumed = Instant::now();
+        peers.reset_silence();
+        assert!(peers.get(known).state().last_sign_of_life() >= Some(resumed));
+        assert_eq!((peers.liveness(unknown), *peers.progress_at.lock()), (Liveness::Unknown, None));
+    }
+
+    #[test]
+    fn a_late_reply_does_not_replace_the_acknowledgement_of_a_newer_message() {
+        let start = Instant::now();
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let mut state = PeerState::default();
+        for ((term, sent), newest) in
+            [((1, 5), (1, 5)), ((1, 4), (1, 5)), ((1, 6), (1, 6)), ((2, 7), (2, 7)), ((1, 8), (2, 7))]
+        {
+            let sent = at(sent);
+            state.acknowledge(Acknowledged {
+                term,
+                sent,
+                received: sent,
+                lease_end: sent,
+                earlier_leases: Duration::ZERO,
+            });
+            assert_eq!(state.acknowledged(newest.0).map(|ack| ack.sent), Some(at(newest.1)));
+        }
+    }
+
+    #[test]
+    fn a_follower_is_restoring_during_a_snapshot_and_shortly_after_it() {
+        let now = Instant::now();
+        for (snapshots, installed_at, is_restoring) in [
+            (0, None, false),
+            (1, None, true),
+            (0, Some(now + Duration::from_secs(3_600)), true),
+            (0, Some(now - AFTER_SNAPSHOT), false),
+        ] {
+            assert_eq!(PeerState { snapshots, installed_at, ..PeerState::default() }.is_restoring(), is_restoring);
+        }
     }
 }

@@ -119,5 +119,16 @@ mod tests {
         assert!(promises.give_own(1, Duration::from_secs(1), at(2_000)));
         assert_eq!(remaining_ms(&mut promises, 2, 2_100), 1_000);
         assert!(!promises.give_own(1, Duration::from_secs(1), at(2_200)));
+        assert_eq!(remaining_ms(&mut promises, 2, 2_200), 900, "a refusal promises nothing");
+    }
+
+    #[test]
+    fn only_promises_that_have_ended_are_forgotten() {
+        let mut promises = Promises::new(LeaseConfig::default(), at(0));
+        promises.give(1, Duration::from_secs(1), at(1_000));
+        for (now, earlier_end, current_end) in [(1_099, 1_100, 2_100), (1_100, 0, 2_100), (2_100, 0, 0)] {
+            promises.forget_past(at(now));
+            assert_eq!((promises.earlier_end, promises.current_end), (at(earlier_end), at(current_end)));
+        }
     }
 }

@@ -175,4 +175,52 @@ mod tests {
             assert_eq!(median(Timestamp::from_millis(own), others).millis(), expected);
         }
     }
+
+    #[test]
+    fn each_jump_needs_its_own_confirmation_by_a_later_reading_that_disagrees() {
+        const HOUR_MS: u64 = 3_600_000;
+        let start = Instant::now();
+        let mut readings = Readings::default();
+        // The other clocks show the milliseconds since `start`, unless the first of them has jumped with ours.
+        for (situation, ms, ahead_ms, new_reading_ahead_ms, is_in_doubt) in [
+            ("as far off as it may be", 0, AGREEMENT_MS, None, false),
+            ("a jump", 0, HOUR_MS, None, true),
+            ("a reading that may be older than the jump", 200, HOUR_MS, Some(0), true),
+            ("a reading that agrees, but is no majority", 300, HOUR_MS, Some(HOUR_MS), true),
+            ("a reading that disagrees", 400, HOUR_MS, Some(0), false),
+            ("some drift", 500, HOUR_MS + AGREEMENT_MS, None, false),
+            ("a second jump", 600, 2 * HOUR_MS, None, true),
+            ("its confirmation", 801, 2 * HOUR_MS, Some(0), false),
+            ("the clock is corrected", 900, 0, None, false),
+            ("the same jump again", 1_000, 2 * HOUR_MS, None, true),
+        ] {
+            let now = start + Duration::from_millis(ms);
+            for replica in 1..=4 {
+                readings.others.entry(replica).or_insert((Timestamp::from_millis(0), start));
+            }
+            readings.others.extend(new_reading_ahead_ms.map(|ahead| (1, (Timestamp::from_millis(ms + ahead), now))));
+            assert_eq!(readings.is_in_doubt(Timestamp::from_millis(ms + ahead_ms), now), is_in_doubt, "{situation}");
+        }
+    }
+
+    #[test]
+    fn the_clock_of_a_former_member_does_not_count() {
+        let clock = ClusterClock::default();
+        let tomorrow = Timestamp::of(SystemTime::now()).plus(Duration::from_secs(86_400));
+        (1..=3).for_each(|replica| clock.heard(replica, tomorrow, Instant::now()));
+        clock.retain(|replica| replica != 3);
+        assert!(clock.now() >= tomorrow);
+        clock.retain(|replica| replica != 2);
+        assert!(clock.now() < tomorrow);
+    }
+
+    #[tokio::test]
+    async fn a_trade_waits_for_the_reading_that_settles_a_jump() {
+        let clock = ClusterClock::default();
+        (1..=2).for_each(|replica| clock.heard(replica, Timestamp::from_millis(0), Instant::now()));
+        let mut settled = std::pin::pin!(clock.settle());
+        assert!(futures::poll!(&mut settled).is_pending());
+        clock.heard(1, Timestamp::of(SystemTime::now()), Instant::now());
+        assert_eq!(settled.await, Ok(()));
+    }
 }

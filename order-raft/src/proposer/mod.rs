@@ -44,7 +44,7 @@ const PROPOSED_ITEMS_MAX: usize = 2 * BATCH_TRADES_MAX;
 /// limit is so low that small requests alone cannot reach [`PROPOSED_ITEMS_MAX`], so large ones never starve.
 const SMALL_REQUEST_ITEMS_MAX: usize = 256;
 /// The maximum number of items (trades, or lines of baskets) in all pending requests.
-const PENDING_ITEMS_MAX: usize = 262_144;
+pub(crate) const PENDING_ITEMS_MAX: usize = 262_144;
 
 /// Identifies a request within one process.
 pub type RequestKey = u64;
@@ -411,5 +411,13 @@ mod tests {
                 |&request: &u64| proposer.step(submit(request, items)) != [ProposerEffect::Overloaded { request }];
             assert!(requests.by_ref().take_while(is_taken).count() > 0, "{items}");
         }
+    }
+
+    #[test]
+    fn only_a_request_within_the_limit_for_small_ones_enters_a_full_pipeline() {
+        let mut proposer = leading();
+        proposer.step(submit(1, PROPOSED_ITEMS_MAX));
+        assert_eq!(proposer.step(submit(2, SMALL_REQUEST_ITEMS_MAX + 1)), []);
+        assert_eq!(proposed(&proposer.step(submit(3, SMALL_REQUEST_ITEMS_MAX))), [&[3][..]]);
     }
 }

@@ -36,6 +36,8 @@ pub mod joining;
 pub(crate) mod repair;
 pub mod run;
 mod stopper;
+#[cfg(test)]
+mod tests;
 
 use tokio::net::TcpListener;
 

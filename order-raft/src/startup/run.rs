@@ -165,7 +165,7 @@ fn lock_directory(data: &Path) -> Result<DataDir> {
 
 /// Opens both parts of the data directory, and repairs those that are corrupt. Returns `None` on shutdown.
 /// `failed_read` is the one that has made this process restart, if any.
-async fn open_stores(
+pub(super) async fn open_stores(
     corrupt: &Corrupt<'_>,
     stopper: &Arc<Stopper>,
     mut failed_read: Option<(Part, Fault)>,
@@ -245,7 +245,7 @@ async fn open_log(corrupt: &Corrupt<'_>, stopper: &Arc<Stopper>) -> Result<Optio
 
 /// Opens the state, unless the caller has `opened` it already, and makes the log continue where the state ends. The two
 /// may not line up at first, because a repair replaces only one of them.
-async fn open_state(
+pub(super) async fn open_state(
     &Corrupt { data, config, .. }: &Corrupt<'_>,
     opened: Option<Arc<ReplicatedState>>,
     log: &mut LogStore,
@@ -348,7 +348,7 @@ mod tests {
 
     use super::*;
     use crate::raft::{
-        log_store::test_entries::log_id,
+        log_store::test_entries::{blank, log_id},
         types::{Member, RaftId, StoredMembership, Vote},
     };
 
@@ -371,6 +371,23 @@ mod tests {
 
         let founder = Identity { rejoins: false, ..identity.clone() };
         assert!(is_successor_in(&state, &founder, &config, &log), "it has no predecessor");
+        let own = founder.raft_id();
+        for (situation, applied, members) in [
+            ("the log is as new as the state", 10, &[(other, 1)][..]),
+            ("both incarnations are members", 20, &[(other, 1), (own, 1)]),
+            ("the other incarnation has another address", 20, &[(other, 2)]),
+            ("another replica has its address", 20, &[(RaftId::initial(2), 1)]),
+        ] {
+            let at =
+                |replica| Member { peers: config.replica(replica).unwrap().peers.to_string(), ..Member::default() };
+            let nodes = BTreeMap::from_iter(members.iter().map(|(id, replica)| (*id, at(*replica))));
+            let membership = StoredMembership::new(None, openraft::Membership::new(vec![], nodes).unwrap());
+            let state = LastApplied { last_applied: Some(log_id(1, applied)), membership };
+            assert!(!is_successor_in(&state, &founder, &config, &log), "{situation}");
+        }
+        log.write_entries([blank(1, 11)]).unwrap();
+        assert!(is_successor_in(&state, &identity, &config, &log), "a leader had sent it an entry");
+        log.truncate_after(Some(log_id(1, 10))).await.unwrap();
         log.save_vote(&Vote::new_committed(2, RaftId::initial(2))).await.unwrap();
         assert!(is_successor_in(&state, &identity, &config, &log), "a leader had admitted it");
     }
@@ -399,11 +416,32 @@ mod tests {
         assert!(!Identity::peek(data).unwrap().has_log, "the next start would take the log for lost");
         drop(failed);
 
-        claim_log(&open(), &mut identity, data).await.unwrap();
-        assert!(Identity::peek(data).unwrap().has_log);
+        let log = open();
+        for _ in 0..2 {
+            claim_log(&log, &mut identity, data).await.unwrap();
+            assert!(Identity::peek(data).unwrap().has_log);
+        }
+        for mut stranger in [
+            Identity { incarnation: identity.incarnation + 1, ..identity.clone() },
+            Identity { cluster_id: "other".parse().ok(), ..identity.clone() },
+        ] {
+            let mixed = Fault::within(&claim_log(&log, &mut stranger, data).await.unwrap_err()).unwrap();
+            assert!(mixed.is_untrusted() && mixed.message.contains("but identity.json specifies"), "{mixed}");
+        }
         let other = tempfile::tempdir().unwrap();
         let empty = LogStore::open(&other.path().join(LOG_DIRECTORY), |_| {}).unwrap();
         let lost = Fault::within(&claim_log(&empty, &mut identity, data).await.unwrap_err()).unwrap();
         assert!(lost.is_untrusted() && lost.message.ends_with("its votes are lost, and it must not vote"), "{lost}");
+    }
+
+    #[test]
+    fn a_lost_marker_is_written_again_only_in_the_directory_of_a_replica() {
+        let directory = tempfile::tempdir().unwrap();
+        let data = directory.path();
+        std::fs::write(data.join("identity.json"), "").unwrap();
+        assert!(lock_directory(data).is_err() && !data.join("BAZAAR").exists());
+        std::fs::write(data.join("synced"), "").unwrap();
+        lock_directory(data).unwrap();
+        assert!(!has_lost_marker(data));
     }
 }

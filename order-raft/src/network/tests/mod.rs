@@ -1,6 +1,7 @@
 mod distance;
 mod limits;
 mod peer;
+mod records;
 mod write_order;
 
 use std::{
@@ -211,6 +212,8 @@ fn a_reply_that_names_the_wrong_entry_fails_the_call() {
         let error = super::append::append_item(reply, Some(log_id(1, 4)), Some(log_id(1, 6))).unwrap_err();
         assert!(error.to_string().contains("wrong log entry"), "{error}");
     }
+    let deposed = Err(openraft::raft::AppendError::HigherVote(Vote::new(2, SERVER_ID)));
+    assert!(super::append::append_item(deposed, None, None).is_ok(), "Raft must learn of a higher term");
 }
 
 #[tokio::test]
@@ -440,6 +443,15 @@ async fn a_snapshot_with_missing_or_extra_bytes_is_rejected() {
     let connection = offer(&server).await;
     let refused = call(&connection, |caller| ToPeer::SnapshotChunk("abcde".into(), caller)).await;
     assert_rejected(&server, &peer, refused, "a chunk of 5 bytes").await;
+
+    let connection = offer(&server).await;
+    let refused = call(&connection, |caller| ToPeer::SnapshotChunk("".into(), caller)).await;
+    assert_rejected(&server, &peer, refused, "a chunk of 0 bytes").await;
+
+    let connection = offer(&server).await;
+    call(&connection, |caller| ToPeer::SnapshotChunk("abcd".into(), caller)).await.unwrap();
+    let refused = call(&connection, |caller| ToPeer::SnapshotChunk("e".into(), caller)).await;
+    assert_rejected(&server, &peer, refused, "more bytes than the manifest lists").await;
 }
 
 #[tokio::test]
@@ -477,11 +489,14 @@ async fn a_snapshot_that_does_not_fit_on_the_disk_is_rejected_before_the_transfe
 
 #[tokio::test]
 async fn incomplete_snapshots_are_deleted_at_the_start() {
-    let directory = tempfile::TempDir::new().unwrap();
-    std::fs::create_dir(directory.path().join("incoming-7")).unwrap();
-    std::fs::write(directory.path().join("incoming-7/file"), b"ab").unwrap();
-    super::snapshot_receive::clear(directory.path()).unwrap();
-    assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 0);
+    // The server shares this thread, so it starts only at the next `await`.
+    let server = TestServer::start(TestPeer::responsive()).await;
+    for name in ["incoming-7", "lost+found"] {
+        std::fs::create_dir(server.incoming.path().join(name)).unwrap();
+        std::fs::write(server.incoming.path().join(name).join("file"), b"ab").unwrap();
+    }
+    snapshot_connection(&server).await;
+    assert!(server.incoming_directories() == 1 && server.incoming.path().join("lost+found/file").exists());
 }
 
 #[tokio::test]

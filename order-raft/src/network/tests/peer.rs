@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, fs, net::SocketAddr, sync::Arc, time::Duration};
 
 use anyhow::{Result, bail};
-use bazaar_protocol::config::ClusterConfig;
+use bazaar_protocol::{config::ClusterConfig, status::events::EventDetails};
 use bazaar_runtime::{Clock, security::tls::Connector};
 use openraft::{
     RaftNetworkFactory,
@@ -47,6 +47,9 @@ pub(super) struct TestPeer {
     pub(super) responses: Arc<Semaphore>,
     /// Appends that start at this index return a conflict.
     pub(super) conflict_at: Option<u64>,
+    pub(super) grants_pre_votes: bool,
+    /// The vote in the response to a snapshot, if it is not that of the sender.
+    pub(super) newer_vote: Option<Vote>,
     pub(super) installed: Arc<Mutex<Vec<(SnapshotMeta, ReceivedFiles)>>>,
 }
 
@@ -64,6 +67,8 @@ impl TestPeer {
             started: watch::Sender::new(Vec::new()),
             responses: Arc::new(Semaphore::new(0)),
             conflict_at: None,
+            grants_pre_votes: false,
+            newer_vote: None,
             installed: Arc::default(),
         }
     }
@@ -91,7 +96,7 @@ impl RaftPeer for TestPeer {
     }
 
     async fn pre_vote(&self, request: VoteRequest<TypeConfig>) -> Result<VoteResponse<TypeConfig>> {
-        Ok(VoteResponse::new(request.vote, None, false))
+        Ok(VoteResponse::new(request.vote, None, self.grants_pre_votes))
     }
 
     async fn transfer_leader(
@@ -109,7 +114,7 @@ impl RaftPeer for TestPeer {
     ) -> Result<SnapshotResponse<TypeConfig>> {
         let files = read_files(&received)?;
         self.installed.lock().push((meta, files));
-        Ok(SnapshotResponse::new(vote))
+        Ok(SnapshotResponse::new(self.newer_vote.unwrap_or(vote)))
     }
 }
 
@@ -128,6 +133,9 @@ pub(super) struct TestServer {
     pub(super) incoming: TempDir,
     pub(super) peers: Arc<Peers>,
     pub(super) state: Arc<ReplicatedState>,
+    pub(super) condition: Arc<Condition>,
+    /// What the server has recorded, and in which term.
+    pub(super) events: Arc<Mutex<Vec<(u64, EventDetails)>>>,
     _data: TempDir,
     shutdown: CancellationToken,
     task: JoinHandle<()>,
@@ -149,17 +157,20 @@ impl TestServer {
         let data = TempDir::new().unwrap();
         let state = ReplicatedState::open(data.path()).unwrap();
         let failing = Arc::clone(&state);
+        let condition = Arc::new(Condition::new(Arc::clone(&state)));
+        let events = Arc::new(Mutex::new(Vec::new()));
+        let recorded = Arc::clone(&events);
         let config = PeerServerConfig {
-            condition: Arc::new(Condition::new(Arc::clone(&state))),
+            condition: Arc::clone(&condition),
             raft: peer,
             peers: Arc::clone(&peers),
             on_offer: Box::new(|_| {}),
             on_forgotten: Box::new(move |fault| failing.fail(fault)),
             incoming: incoming.path().to_owned(),
-            on_event: Arc::new(|_, _| {}),
+            on_event: Arc::new(move |term, event| recorded.lock().push((term, event))),
         };
         let serving = serve_peers(listener.into(), config, shutdown.clone());
-        Self { address, incoming, peers, state, _data: data, shutdown, task: tokio::spawn(serving) }
+        Self { address, incoming, peers, state, condition, events, _data: data, shutdown, task: tokio::spawn(serving) }
     }
 
     /// Closes all connections and the port.

@@ -12,7 +12,10 @@ use bazaar_runtime::{
 use bazaar_shop::limits::BASKET_LINES_MAX;
 
 use super::*;
-use crate::catalog_sync::announcer::ANNOUNCEMENTS_MAX;
+use crate::{
+    catalog_sync::announcer::ANNOUNCEMENTS_MAX,
+    metrics::{self, tests::events_of},
+};
 
 struct FakeCatalog<'a> {
     cluster: &'a Cluster,
@@ -20,14 +23,20 @@ struct FakeCatalog<'a> {
 }
 
 impl<'a> FakeCatalog<'a> {
-    /// Connects as a catalog whose copy is at log index `position`.
-    async fn connect(cluster: &'a Cluster, incarnation: u64, position: u64) -> Result<Self, CallError> {
+    /// Returns once the leader has asked for the catalog's position.
+    async fn dial(cluster: &'a Cluster, incarnation: u64) -> Result<Self, CallError> {
         let address = cluster.config.replica(LEADER).unwrap().service.to_string();
         let mut dialer =
             Dialer::new(Connector::default(), tls::Identity::Catalog, tls::Identity::Replica(LEADER), address);
         let mut catalog =
             Self { cluster, link: dialer.dial(CatalogHello { incarnation }, Some(&CLUSTER.parse().unwrap())).await? };
         assert_eq!(catalog.next_batch().await, PublishBatch::empty());
+        Ok(catalog)
+    }
+
+    /// Connects as a catalog whose copy is at log index `position`.
+    async fn connect(cluster: &'a Cluster, incarnation: u64, position: u64) -> Result<Self, CallError> {
+        let mut catalog = Self::dial(cluster, incarnation).await?;
         catalog.confirm(position);
         let first = Announcement {
             entry: LogPosition { term: cluster.node.status().term, index: position },
@@ -142,12 +151,14 @@ async fn the_catalog_gets_no_lease_while_a_second_one_is_running() {
     assert!(matches!(granted, ReplicaToCatalog::Granted { .. }), "{granted:?}");
 
     start_second_catalog(&cluster).await;
+    let refused = events_of(&metrics::REFUSED_LEASES);
     for key in 1..=3 {
         let index = cluster.write(vec![buy(key)]).await.log_index;
         assert_eq!(catalog.next_batch().await.through, index);
         catalog.link.send(&renew, None);
         catalog.confirm(index);
     }
+    assert!(events_of(&metrics::REFUSED_LEASES) > refused);
 }
 
 #[tokio::test]
@@ -263,6 +274,7 @@ async fn a_catalog_whose_copy_does_not_fit_a_change_gets_the_inventory_before_an
     assert_eq!(catalog.next_batch().await.through, index);
     let checksum = cluster.state.checksum_at(position).unwrap();
     let reply = PublishReply { applied: position, exposed: position, checksum, needs_inventory: true };
+    let resyncs = events_of(&metrics::CATALOG_RESYNCS);
     catalog.link.send(&CatalogToReplica::Published { reply, waited_for_frontends: Duration::ZERO }, None);
     let inventory = loop {
         match catalog.receive().await {
@@ -272,6 +284,7 @@ async fn a_catalog_whose_copy_does_not_fit_a_change_gets_the_inventory_before_an
         }
     };
     assert_eq!((inventory.index, inventory.stocks[0].on_hand), (index, 999_999));
+    assert!(events_of(&metrics::CATALOG_RESYNCS) > resyncs);
     assert_eq!(cluster.node.gate.released(), position);
     catalog.confirm(index);
     wait_until("the entry is released", || cluster.node.gate.released() == index).await;
@@ -284,4 +297,50 @@ async fn a_reply_to_no_batch_closes_the_link() {
     let mut catalog = FakeCatalog::connect(&cluster, 1, position).await.unwrap();
     catalog.confirm(position);
     assert_eq!(in_time(catalog.link.receive()).await.map(|(message, _)| message), None);
+    assert!(FakeCatalog::connect(&cluster, 1, position).await.is_ok(), "the leader still serves the catalog");
+}
+
+/// All replicas may have been rolled back to old disks.
+#[tokio::test]
+async fn a_catalog_whose_copy_is_ahead_of_the_log_must_discard_it() {
+    let cluster = Cluster::start(1).await;
+    let position = cluster.state.applied_index();
+    let mut catalog = FakeCatalog::dial(&cluster, 1).await.unwrap();
+    let resyncs = events_of(&metrics::CATALOG_RESYNCS);
+    let checksum = cluster.state.checksum_at(position).unwrap();
+    let reply = PublishReply { applied: position + 1, exposed: position + 1, checksum, needs_inventory: false };
+    catalog.link.send(&CatalogToReplica::Published { reply, waited_for_frontends: Duration::ZERO }, None);
+    assert_eq!(catalog.receive().await, ReplicaToCatalog::DiscardCopy);
+    assert_eq!(cluster.node.gate.catalog_exposed(), position);
+    assert!(events_of(&metrics::CATALOG_RESYNCS) > resyncs);
+}
+
+#[tokio::test]
+async fn each_step_of_a_trade_is_measured_and_slow_commits_end_the_announcements() {
+    use metrics::{ANNOUNCEMENTS, APPLY_SECONDS, PROPOSE_SECONDS, PUBLISH_SECONDS, RELEASE_SECONDS, REPLICATE_SECONDS};
+    let cluster = Cluster::start(1).await;
+    let start = cluster.state.applied_index();
+    let mut catalog = FakeCatalog::connect(&cluster, 1, start).await.unwrap();
+    let steps =
+        [&PROPOSE_SECONDS, &ANNOUNCEMENTS, &REPLICATE_SECONDS, &APPLY_SECONDS, &PUBLISH_SECONDS, &RELEASE_SECONDS];
+    let before = steps.map(events_of);
+    cluster.followers[0].respond_to(RespondsTo::Heartbeats);
+    let publish = async {
+        assert!(matches!(catalog.receive().await, ReplicaToCatalog::Announce(_)));
+        cluster.followers[0].respond_to(RespondsTo::All);
+        assert_eq!(catalog.next_batch().await.through, start + 1);
+        catalog.confirm(start + 1);
+    };
+    tokio::join!(in_time(cluster.node.submit(vec![buy(1)])), publish).0.unwrap();
+    for (step, before) in steps.into_iter().zip(before) {
+        assert!(events_of(step) > before, "{}", step.name);
+    }
+
+    let slow = Duration::from_secs(3_600);
+    cluster.replica.catalog.commit_took(slow);
+    catalog.settle().await;
+    assert_eq!(catalog.append(vec![buy(2)]).await, None);
+    cluster.commit().await;
+    let ReplicaToCatalog::Batch { commit_time, .. } = catalog.receive().await else { panic!("no batch") };
+    assert!(slow / 4 <= commit_time && commit_time < slow / 2, "{commit_time:?} is no average of two commits");
 }

@@ -1,11 +1,18 @@
 //! Work that does not fit into one leader round carries over to the next, or is rejected.
 
 use bazaar_protocol::query::BasketById;
-use bazaar_shop::{basket::BasketState, limits::BASKET_LINES_MAX, operation::NewBasket};
+use bazaar_shop::{
+    basket::BasketState,
+    limits::BASKET_LINES_MAX,
+    operation::{Actor, BasketAction, BasketRequest, NewBasket},
+};
 use futures::poll;
 
 use super::*;
-use crate::state_machine::tests::{INDEX_STEP_ORDERS, indexed_orders, key, query};
+use crate::{
+    proposer::PENDING_ITEMS_MAX,
+    state_machine::tests::{INDEX_STEP_ORDERS, indexed_orders, key, query},
+};
 
 #[tokio::test]
 async fn a_full_queue_refuses_the_next_request_and_serves_all_others() {
@@ -22,6 +29,19 @@ async fn a_full_queue_refuses_the_next_request_and_serves_all_others() {
         assert_eq!(order_numbers(&response.unwrap().decisions), [number]);
     }
     assert_eq!(cluster.state.totals().orders, count);
+}
+
+#[tokio::test]
+async fn a_request_that_outweighs_half_of_the_proposers_capacity_is_refused() {
+    let cluster = Cluster::start(0).await;
+    cluster.release(u64::MAX);
+    let action = BasketAction::Cancel;
+    let heavy = Operation::OnBasket(BasketRequest { key: key("k"), id: 1, action, actor: Actor::Admin, lines: None });
+    let count = PENDING_ITEMS_MAX / 2 / heavy.weight() + 1;
+    let before = cluster.replica.log.bounds();
+    assert_eq!(in_time(cluster.node.submit(vec![heavy; count])).await, Err(overloaded()));
+    assert_eq!(cluster.replica.log.bounds(), before);
+    assert_eq!(order_numbers(&in_time(cluster.node.submit(vec![buy(1)])).await.unwrap().decisions), [1]);
 }
 
 #[tokio::test]

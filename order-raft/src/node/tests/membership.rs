@@ -168,6 +168,9 @@ async fn a_leader_that_cannot_finish_an_earlier_membership_change_still_notices_
     cluster.followers.iter().for_each(|follower| follower.respond_to(RespondsTo::Heartbeats));
     let earlier = events.all().len();
     drop(postponed);
+    // On a slow machine, the leader may have noticed the lost quorum first.
+    let refused = members.change_members(MemberChange::Remove { id: 5 }).await.unwrap_err();
+    assert!(matches!(refused.kind, ErrorKind::MembershipBusy | ErrorKind::NoQuorum), "{refused}");
     wait_until("the leader appends the second step", || !is_joint()).await;
     let has_noticed = || events.all()[earlier..].iter().any(|event| event.details == EventDetails::QuorumLost);
     wait_until("the leader notices that nothing commits", has_noticed).await;

@@ -6,10 +6,12 @@
 mod access;
 mod admission;
 mod catalog;
+mod clients;
 mod leadership;
 mod limits;
 mod log_purge;
 mod membership;
+mod operations;
 mod quorum;
 mod release;
 mod unfinalized;
@@ -195,7 +197,7 @@ impl Cluster {
         Self::start_with_version(followers, bazaar_shop::version::NEWEST).await
     }
 
-    async fn start_with_version(followers: u64, version: ClusterVersion) -> Self {
+    pub(crate) async fn start_with_version(followers: u64, version: ClusterVersion) -> Self {
         Self::start_with(followers, version, |_| {}).await
     }
 
@@ -265,6 +267,11 @@ impl Cluster {
         &self.followers[follower].condition
     }
 
+    /// The follower at this zero-based index stores no more entries, but still responds to heartbeats.
+    pub(crate) fn stall(&self, follower: usize) {
+        self.followers[follower].respond_to(RespondsTo::Heartbeats);
+    }
+
     /// Releases the entries up to `index`.
     pub(crate) fn release(&self, index: u64) {
         self.node.gate.exposed(index);
@@ -275,7 +282,7 @@ impl Cluster {
         self.write_command(&Command { time: self.node.clock.now(), ..Command::new(operations) }).await
     }
 
-    async fn write_command(&self, command: &Command) -> Submitted {
+    pub(crate) async fn write_command(&self, command: &Command) -> Submitted {
         let written = in_time(self.node.view.raft.client_write(LogCommand::encode(command))).await.unwrap();
         Submitted { log_index: written.log_id.index, decisions: written.data }
     }

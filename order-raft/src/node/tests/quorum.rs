@@ -60,7 +60,7 @@ impl Cluster {
     }
 
     /// Replica 1 joins with this admin address and starts the next term. It stays active until the result is dropped.
-    pub(super) async fn follow(&self, admin: &str) -> impl Sized + use<> {
+    pub(crate) async fn follow(&self, admin: &str) -> impl Sized + use<> {
         let node = &self.node;
         let next = Follower::start(RaftId::initial(1), listen().await, &self.config, &self.empty);
         let member = Member { peers: next.address.to_string(), admin: admin.to_owned(), ..Member::default() };
