@@ -132,7 +132,7 @@ async fn send_repair_state(
 }
 
 /// Prepares a backup of `source`, and returns a response that streams it.
-async fn respond(source: Source) -> Result<Response, ApiFailure> {
+pub(super) async fn respond(source: Source) -> Result<Response, ApiFailure> {
     let prepared = spawn_blocking(move || prepare(&source)).await;
     let outgoing = prepared.unwrap_or_else(|error| Err(failed(&error.into())))?;
     let (sender, receiver) = mpsc::channel(CHUNKS_WAITING_MAX);

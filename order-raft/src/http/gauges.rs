@@ -117,10 +117,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_gauges_of_a_leader_show_its_log_its_followers_and_its_problems() {
+    async fn the_gauges_show_the_role_the_log_the_followers_and_the_problems() {
         let cluster = Cluster::start_with_version(2, FIRST).await;
         let replica = &*cluster.replica;
         let released = cluster.state.applied_index();
+        let gauges = expect(replica, || {}, &[("snapshot_index", 0.0)]).await;
+        assert!(gauges.get("bazaar_order_snapshot_age_seconds").unwrap().is_nan());
         let hold = NewBasket {
             key: key("hold"),
             lines: vec![trade("k", "A", Side::Buy, 1).line()],
@@ -183,7 +185,7 @@ mod tests {
         let command = crate::raft::types::LogCommand::encode(&command(Vec::new()));
         let mut uncommitted = Box::pin(replica.view.raft.client_write(command));
         assert!(futures::poll!(&mut uncommitted).is_pending());
-        let log = [("last_log_index", applied + 3.0), ("committed_index", applied + 2.0)];
+        let log = [("last_log_index", applied + 3.0), ("committed_index", applied + 2.0), ("awaits_finalizing", 0.0)];
         expect(replica, || {}, &log).await;
 
         for copy in ["corrupt-1", "corrupt-2"].map(|name| replica.data.join(name)) {
@@ -196,26 +198,12 @@ mod tests {
         cluster.state.note_old_corruption(Fault::corrupt("a bad block"));
         let gauges = expect(replica, fill_disk, &[("corrupt", 1.0)]).await;
         assert!(gauges.get("bazaar_order_problems") >= Some(2.0));
-    }
 
-    #[tokio::test]
-    async fn a_follower_shows_none_of_the_values_that_only_a_leader_knows() {
-        let cluster = Cluster::start(0).await;
-        let _leader = cluster.follow("unused:1").await;
-        let expected = [
-            ("is_leader", 0.0),
-            ("leader_id", 1.0),
-            ("role leader", 0.0),
-            ("role follower", 1.0),
-            ("ready", 0.0),
-            ("awaits_finalizing", 0.0),
-            ("released_index", 0.0),
-            ("snapshot_index", 0.0),
-        ];
-        let gauges = expect(&cluster.replica, || {}, &expected).await;
-        for name in
-            ["quorum_ack_age_seconds", "snapshot_age_seconds", "follower_lag_entries 1", "follower_lag_seconds 1"]
-        {
+        cluster.depose().await;
+        let follower =
+            [("is_leader", 0.0), ("role leader", 0.0), ("role follower", 1.0), ("ready", 0.0), ("released_index", 0.0)];
+        let gauges = expect(replica, || {}, &follower).await;
+        for name in ["quorum_ack_age_seconds", "follower_lag_entries 1", "follower_lag_seconds 1"] {
             assert!(gauges.get(&format!("bazaar_order_{name}")).unwrap().is_nan(), "{name}");
         }
     }

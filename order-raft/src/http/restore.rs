@@ -207,6 +207,7 @@ mod tests {
 
     use bazaar_protocol::{ApiError, config::ClusterConfig};
     use bazaar_runtime::{Caller, HttpLimits, serve};
+    use bazaar_shop::Command;
     use bytes::Bytes;
     use clap::Parser;
     use serde_json::{Value, json};
@@ -214,7 +215,10 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
-    use crate::node::tests::{Cluster, LEADER, buy};
+    use crate::{
+        http::backup::{Source, respond},
+        state_machine::tests::{apply, listing, open_for_tasks},
+    };
 
     const CONFIG: &str = "[[replica]]\nid = 1\nservice = '127.0.0.1:1'\npeers = '127.0.0.1:2'\nadmin = '127.0.0.1:3'\n";
     const CONSENT: &str = "/admin/restore/backup?discard_orders=old";
@@ -262,9 +266,12 @@ mod tests {
 
     #[tokio::test]
     async fn an_upload_needs_consent_and_replaces_only_that_of_another_backup() {
-        let cluster = Cluster::start(0).await;
-        let url = format!("http://{}/admin/backup", cluster.config.replica(LEADER).unwrap().admin);
-        let backup = async || Caller::new().post(&url).send().await.unwrap().bytes().await.unwrap();
+        let (_, state) = open_for_tasks();
+        let backup = async |index| {
+            apply(&state, index, &Command::new(vec![listing(&format!("S{index}"), 1)]));
+            let source = Source { state: Arc::clone(&state), cluster_id: "c".parse().unwrap(), replica: 1 };
+            axum::body::to_bytes(respond(source).await.unwrap().into_body(), usize::MAX).await.unwrap()
+        };
         let routes = Routes::start().await;
         let refused = routes.post(UPLOAD_PATH, "").await.unwrap_err();
         assert!(
@@ -272,11 +279,10 @@ mod tests {
             "{refused}"
         );
 
-        let first = backup().await;
+        let first = backup(1).await;
         let stored = routes.post(CONSENT, first.clone()).await.unwrap().upload.unwrap();
         assert_eq!(routes.post(CONSENT, first).await.unwrap().upload.as_ref(), Some(&stored), "a plan may name it");
-        cluster.write(vec![buy(1)]).await;
-        let replaced = routes.post(CONSENT, backup().await).await.unwrap().upload.unwrap();
+        let replaced = routes.post(CONSENT, backup(2).await).await.unwrap().upload.unwrap();
         assert!(replaced.backup != stored.backup && replaced.incarnation != stored.incarnation);
         assert!(!routes.stop.is_cancelled());
     }

@@ -269,7 +269,7 @@ async fn a_member_joins_no_other_cluster() {
 }
 
 #[tokio::test]
-async fn a_repair_gets_no_state_of_another_cluster_and_none_that_ends_before_its_log() {
+async fn a_repair_gets_no_state_that_is_of_another_cluster_ends_before_its_log_or_is_corrupt() {
     let cluster = Cluster::start(0).await;
     let applied = cluster.state.applied_index();
     let ask = |cluster_id: &str, through| {
@@ -278,7 +278,15 @@ async fn a_repair_gets_no_state_of_another_cluster_and_none_that_ends_before_its
     };
     refused(ask("other", applied), ErrorKind::WrongCluster, &format!("it belongs to cluster {CLUSTER}")).await;
     refused(ask(CLUSTER, applied + 1), ErrorKind::Overloaded, "its state is too old").await;
-    assert_eq!(ask(CLUSTER, applied).send().await.unwrap().status(), 200);
+    let sent = ask(CLUSTER, applied).send().await.unwrap();
+    assert_eq!(sent.status(), 200);
+    sent.bytes().await.unwrap();
+
+    // The checksums in the archive would be those of the corrupt files.
+    add_rows_with_late_corruption(&cluster.state, FAMILIES[FAMILIES.len() - 1]);
+    refused(ask(CLUSTER, applied), ErrorKind::Internal, "backup failed").await;
+    assert!(cluster.replica.condition.is_corrupt());
+    refused(ask(CLUSTER, applied), ErrorKind::Overloaded, "its state is corrupt too").await;
 }
 
 #[tokio::test]
@@ -295,18 +303,6 @@ async fn a_repair_gets_no_state_that_would_fill_its_disk() {
     let exact = StateRequest { bytes_max: cluster.state.file_bytes().unwrap(), ..request };
     let ask = Caller::new().post(url(&cluster, replacement::STATE_PATH)).json(&exact);
     assert_eq!(ask.send().await.unwrap().status(), 200);
-}
-
-/// The checksums in the archive are those of the corrupt files, so the receiver might not notice.
-#[tokio::test]
-async fn a_corrupt_state_is_not_sent_and_gets_repaired() {
-    let cluster = Cluster::start(0).await;
-    add_rows_with_late_corruption(&cluster.state, FAMILIES[FAMILIES.len() - 1]);
-    refused(Caller::new().post(url(&cluster, "/admin/backup")), ErrorKind::Internal, "backup failed").await;
-    assert!(cluster.replica.condition.is_corrupt());
-    let request = StateRequest { cluster_id: CLUSTER.parse().unwrap(), through: 0, bytes_max: u64::MAX };
-    let ask = Caller::new().post(url(&cluster, replacement::STATE_PATH)).json(&request);
-    refused(ask, ErrorKind::Overloaded, "its state is corrupt too").await;
 }
 
 #[tokio::test]

@@ -291,20 +291,14 @@ async fn a_catalog_whose_copy_does_not_fit_a_change_gets_the_inventory_before_an
 }
 
 #[tokio::test]
-async fn a_reply_to_no_batch_closes_the_link() {
+async fn a_reply_to_no_batch_closes_the_link_and_a_copy_that_is_ahead_of_the_log_is_discarded() {
     let cluster = Cluster::start(0).await;
     let position = cluster.state.applied_index();
     let mut catalog = FakeCatalog::connect(&cluster, 1, position).await.unwrap();
     catalog.confirm(position);
     assert_eq!(in_time(catalog.link.receive()).await.map(|(message, _)| message), None);
-    assert!(FakeCatalog::connect(&cluster, 1, position).await.is_ok(), "the leader still serves the catalog");
-}
 
-/// All replicas may have been rolled back to old disks.
-#[tokio::test]
-async fn a_catalog_whose_copy_is_ahead_of_the_log_must_discard_it() {
-    let cluster = Cluster::start(1).await;
-    let position = cluster.state.applied_index();
+    // All replicas may have been rolled back to old disks.
     let mut catalog = FakeCatalog::dial(&cluster, 1).await.unwrap();
     let resyncs = events_of(&metrics::CATALOG_RESYNCS);
     let checksum = cluster.state.checksum_at(position).unwrap();

@@ -140,36 +140,7 @@ async fn a_frontend_of_the_first_release_holds_up_the_finalizing_and_is_disconne
 }
 
 #[tokio::test]
-async fn a_client_that_wants_the_status_gets_it_at_once_and_after_each_change() {
-    let cluster = Cluster::start(0).await;
-    let reporter = &cluster.replica.reporter;
-    reporter.update();
-    let mut client = Client::dial(service_address(&cluster), Frontend, true).await;
-    assert_eq!(client.report().await.unwrap().leader, Some(LEADER));
-    let changes = reporter.watch();
-    reporter.update();
-    assert!(!changes.has_changed().unwrap());
-
-    let _leader = cluster.follow("unused:1").await;
-    while client.report().await.unwrap().leader != Some(1) {}
-}
-
-#[tokio::test]
-async fn only_a_leader_reports_that_writes_lack_space() {
-    let cluster = Cluster::start(0).await;
-    let on_full_disk = || {
-        *cluster.replica.condition.room.lock() = Room::Exhausted;
-        let no_space = cluster.replica.reporter.report().no_space;
-        *cluster.replica.condition.room.lock() = Room::Enough;
-        no_space
-    };
-    assert!(on_full_disk());
-    let _leader = cluster.follow("unused:1").await;
-    assert!(!on_full_disk());
-}
-
-#[tokio::test]
-async fn the_history_has_the_checks_of_the_first_frontend_that_finds_this_leader() {
+async fn only_a_frontend_is_believed_about_the_way_to_the_leader() {
     let cluster = Cluster::start(0).await;
     let term = cluster.node.status().term;
     let check = |replica| HealthCheck { replica, result: CheckResult::Down, term };
@@ -181,11 +152,7 @@ async fn the_history_has_the_checks_of_the_first_frontend_that_finds_this_leader
     let events = cluster.replica.events.all().into_iter().map(|event| event.details);
     let found = Vec::from_iter(events.filter(|details| matches!(details, EventDetails::FoundByFrontend { .. })));
     assert_eq!(found, [EventDetails::FoundByFrontend { checks: vec![check(3)] }], "one check for each voter");
-}
 
-#[tokio::test]
-async fn only_a_frontend_shows_that_a_replica_is_reachable_or_asks_it_to_lead() {
-    let cluster = Cluster::start(0).await;
     let frontends = &cluster.replica.frontends;
     let other = RaftId::initial(1);
     for from in [Frontend, Catalog] {
@@ -207,12 +174,29 @@ async fn only_a_frontend_shows_that_a_replica_is_reachable_or_asks_it_to_lead() 
 }
 
 #[tokio::test]
-async fn a_follower_is_ready_only_while_it_keeps_up_and_otherwise_says_why() {
+async fn the_status_follows_the_role_and_a_follower_is_ready_only_while_it_keeps_up() {
     let cluster = Cluster::start(0).await;
     let replica = &cluster.replica;
     let url = format!("http://{}/readyz", service_address(&cluster));
     assert_eq!(Caller::new().get(&url).send().await.unwrap().text().await.unwrap(), "ready\n");
+    let lacks_space_on_full_disk = || {
+        *replica.condition.room.lock() = Room::Exhausted;
+        let no_space = replica.reporter.report().no_space;
+        *replica.condition.room.lock() = Room::Enough;
+        no_space
+    };
+    assert!(lacks_space_on_full_disk());
+    replica.reporter.update();
+    let mut client = Client::dial(service_address(&cluster), Frontend, true).await;
+    assert_eq!(client.report().await.unwrap().leader, Some(LEADER));
+    replica.reporter.update();
+    let changes = replica.reporter.watch();
+    replica.reporter.update();
+    assert!(!changes.has_changed().unwrap());
+
     let _leader = cluster.follow("unused:1").await;
+    while client.report().await.unwrap().leader != Some(1) {}
+    assert!(!lacks_space_on_full_disk());
     let silent = "it has not received a recent heartbeat from the leader";
     let Err(CallError::Api(error)) = Caller::new().get_json::<()>(&url, WAIT_MAX).await else { panic!("it is ready") };
     assert_eq!((error.kind, &*error.message), (ErrorKind::NoLeader, silent));

@@ -29,19 +29,15 @@ async fn a_full_queue_refuses_the_next_request_and_serves_all_others() {
         assert_eq!(order_numbers(&response.unwrap().decisions), [number]);
     }
     assert_eq!(cluster.state.totals().orders, count);
-}
 
-#[tokio::test]
-async fn a_request_that_outweighs_half_of_the_proposers_capacity_is_refused() {
-    let cluster = Cluster::start(0).await;
-    cluster.release(u64::MAX);
+    // One request may take only half of the proposer's capacity.
     let action = BasketAction::Cancel;
     let heavy = Operation::OnBasket(BasketRequest { key: key("k"), id: 1, action, actor: Actor::Admin, lines: None });
-    let count = PENDING_ITEMS_MAX / 2 / heavy.weight() + 1;
+    let too_many = PENDING_ITEMS_MAX / 2 / heavy.weight() + 1;
     let before = cluster.replica.log.bounds();
-    assert_eq!(in_time(cluster.node.submit(vec![heavy; count])).await, Err(overloaded()));
+    assert_eq!(in_time(cluster.node.submit(vec![heavy; too_many])).await, Err(overloaded()));
     assert_eq!(cluster.replica.log.bounds(), before);
-    assert_eq!(order_numbers(&in_time(cluster.node.submit(vec![buy(1)])).await.unwrap().decisions), [1]);
+    assert_eq!(order_numbers(&in_time(cluster.node.submit(vec![buy(0)])).await.unwrap().decisions), [count + 1]);
 }
 
 #[tokio::test]

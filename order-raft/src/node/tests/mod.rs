@@ -272,6 +272,14 @@ impl Cluster {
         self.followers[follower].respond_to(RespondsTo::Heartbeats);
     }
 
+    /// Lets Raft learn that replica 1, which has never connected to this replica, leads in the next term.
+    pub(crate) async fn depose(&self) {
+        let vote = Vote::new_committed(self.node.status().term + 1, RaftId::initial(1));
+        let heartbeat = AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
+        in_time(self.node.view.raft.append_entries(heartbeat)).await.unwrap().unwrap();
+        wait_until("the replica follows", || self.node.status().leader == Some(1)).await;
+    }
+
     /// Releases the entries up to `index`.
     pub(crate) fn release(&self, index: u64) {
         self.node.gate.exposed(index);

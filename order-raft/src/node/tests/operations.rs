@@ -6,14 +6,10 @@ use bazaar_protocol::{
     status::events::EventDetails,
 };
 use bazaar_runtime::CallError;
-use bazaar_shop::version::{FIRST, NEWEST};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::{
-    quorum::{busy, despite_late_responses},
-    *,
-};
+use super::{quorum::despite_late_responses, *};
 use crate::membership::joining::join_reply;
 
 fn url(cluster: &Cluster, path: &str) -> String {
@@ -121,46 +117,6 @@ async fn a_repaired_replica_gets_its_vote_back_only_when_it_asks_to_replace_its_
 }
 
 #[tokio::test]
-async fn no_voter_is_stopped_while_a_needed_one_has_not_said_how_full_its_disk_is() {
-    let cluster = Cluster::start(2).await;
-    let unreported = busy("a voter has not reported the state of its disk yet; try again");
-    // The next report may arrive during the check, which then succeeds.
-    in_time(async {
-        loop {
-            cluster.node.view.peers.get(RaftId::initial(1)).state().status = None;
-            if let Err(error) = cluster.change(MemberChange::CheckStop { id: 2 }).await {
-                break assert_eq!(error, unreported);
-            }
-        }
-    })
-    .await;
-}
-
-#[tokio::test]
-async fn a_request_to_finalize_with_options_is_refused() {
-    let cluster = Cluster::start_with_version(0, FIRST).await;
-    let refused = post(&cluster, "/admin/finalize", json!({"dry_run": true})).await;
-    assert_eq!(reason(refused), (ErrorKind::InvalidRequest, "this request takes no body".into()));
-    for (body, changed) in [("", true), ("null", false), (" {}\n", false)] {
-        let response = Caller::new().post(url(&cluster, "/admin/finalize")).body(body).send().await.unwrap();
-        let expected = json!({"data": {"cluster_version": NEWEST, "changed": changed}});
-        assert_eq!(response.json::<Value>().await.unwrap(), expected);
-    }
-}
-
-#[tokio::test]
-async fn a_snapshot_purges_the_log_only_on_request() {
-    let cluster = Cluster::start(0).await;
-    let applied = cluster.state.applied_index();
-    let started = post(&cluster, "/admin/snapshot", ()).await.unwrap()["data"].take();
-    assert_eq!((&started["started"], &started["purged"]), (&json!(true), &Value::Null));
-    wait_until("the snapshot exists", || cluster.node.status().snapshot.is_some_and(|id| id.index == applied)).await;
-    assert_eq!(cluster.replica.log.bounds().purged, None);
-    let compacted = post(&cluster, "/admin/snapshot?compact=true", ()).await.unwrap();
-    assert_eq!(compacted["data"], json!({"started": true, "purged": applied}));
-}
-
-#[tokio::test]
 async fn a_transfer_fails_unless_its_target_is_a_working_voter_or_known_to_lead() {
     let cluster = Cluster::start(2).await;
     let transfer = async |to: ReplicaId| {
@@ -171,11 +127,7 @@ async fn a_transfer_fails_unless_its_target_is_a_working_voter_or_known_to_lead(
     cluster.fill_disks(&[&cluster.followers[1]]).await;
     assert_eq!(reason(transfer(2).await), (ErrorKind::TransferFailed, "replica 2's disk is full".into()));
 
-    // Raft learns of a new leader that has never connected to this replica.
-    let vote = Vote::new_committed(cluster.node.status().term + 1, RaftId::initial(1));
-    let heartbeat = AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
-    in_time(cluster.node.view.raft.append_entries(heartbeat)).await.unwrap().unwrap();
-    wait_until("the replica follows", || cluster.node.status().leader == Some(1)).await;
+    cluster.depose().await;
     assert_eq!(reason(transfer(1).await).0, ErrorKind::NotLeader);
     let no_contact = "this replica has no contact with a leader; an election may be in progress";
     assert_eq!(cluster.replica.reporter.why_not_following().as_deref(), Some(no_contact));
@@ -184,23 +136,26 @@ async fn a_transfer_fails_unless_its_target_is_a_working_voter_or_known_to_lead(
 }
 
 #[tokio::test]
-async fn only_the_raft_view_of_a_leader_has_followers_and_released_entries() {
-    let cluster = Cluster::start(0).await;
+async fn a_snapshot_purges_the_log_only_on_request_and_only_a_leader_shows_its_progress() {
+    let cluster = Cluster::start(1).await;
     let exposed = cluster.state.applied_index();
-    let learner = cluster.add_learner(RaftId::initial(2)).await;
-    let last = cluster.state.applied_index();
-    cluster.node.gate.covered(last);
-    let view = get(&cluster, "/admin/raft").await;
-    assert_eq!((&view["released"], &view["catalog_exposed"]), (&json!(last), &json!(exposed)));
-    let [follower] = &view["followers"].as_array().unwrap()[..] else { panic!("{view}") };
-    assert_eq!([&follower["id"], &follower["matched"], &follower["lag"]], [learner.id.replica, last, 0]);
-    assert!(view["membership"]["members"].as_array().unwrap().iter().all(|it| it["lag"].is_null()), "{view}");
+    cluster.write(vec![buy(1)]).await;
+    let applied = cluster.state.applied_index();
+    let started = post(&cluster, "/admin/snapshot", ()).await.unwrap()["data"].take();
+    assert_eq!((&started["started"], &started["purged"]), (&json!(true), &Value::Null));
+    wait_until("the snapshot exists", || cluster.node.status().snapshot.is_some_and(|id| id.index == applied)).await;
+    assert_eq!(cluster.replica.log.bounds().purged, None);
+    let compacted = post(&cluster, "/admin/snapshot?compact=true", ()).await.unwrap();
+    assert_eq!(compacted["data"], json!({"started": true, "purged": applied}));
 
-    let _leader = cluster.follow("unused:1").await;
+    cluster.wait_for_catch_up(RaftId::initial(1)).await;
+    cluster.node.gate.covered(applied);
     let view = get(&cluster, "/admin/raft").await;
-    assert_eq!((&view["role"], &view["leader"]), (&json!("follower"), &json!(1)));
-    assert!(
-        view["released"].is_null() && view["catalog_exposed"].is_null() && view["followers"][0].is_null(),
-        "{view}"
-    );
+    assert_eq!([&view["released"], &view["catalog_exposed"]], [applied, exposed]);
+    let [follower] = &view["followers"].as_array().unwrap()[..] else { panic!("{view}") };
+    assert_eq!([&follower["id"], &follower["matched"], &follower["lag"]], [1, applied, 0]);
+    assert!(view["membership"]["members"].as_array().unwrap().iter().all(|it| it["lag"].is_null()), "{view}");
+    cluster.depose().await;
+    let view = get(&cluster, "/admin/raft").await;
+    assert_eq!([&view["released"], &view["catalog_exposed"], &view["followers"][0]], [&Value::Null; 3]);
 }

@@ -60,7 +60,7 @@ impl Cluster {
     }
 
     /// Replica 1 joins with this admin address and starts the next term. It stays active until the result is dropped.
-    pub(crate) async fn follow(&self, admin: &str) -> impl Sized + use<> {
+    pub(super) async fn follow(&self, admin: &str) -> impl Sized + use<> {
         let node = &self.node;
         let next = Follower::start(RaftId::initial(1), listen().await, &self.config, &self.empty);
         let member = Member { peers: next.address.to_string(), admin: admin.to_owned(), ..Member::default() };
@@ -105,6 +105,17 @@ async fn a_voter_is_not_removed_while_another_one_is_silent() {
 async fn a_voter_that_the_quorum_needs_is_neither_removed_nor_stopped() {
     let cluster = Cluster::start(2).await;
     cluster.change(MemberChange::CheckStop { id: 2 }).await.unwrap();
+    let unreported = busy("a voter has not reported the state of its disk yet; try again");
+    // The next report may arrive during the check, which then succeeds.
+    in_time(async {
+        loop {
+            cluster.node.view.peers.get(RaftId::initial(1)).state().status = None;
+            if let Err(error) = cluster.change(MemberChange::CheckStop { id: 2 }).await {
+                break assert_eq!(error, unreported);
+            }
+        }
+    })
+    .await;
     cluster.fill_disks(&[&cluster.followers[0]]).await;
     let too_few = |voters| {
         conflict(format!(

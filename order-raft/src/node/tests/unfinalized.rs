@@ -12,6 +12,7 @@ use bazaar_shop::{
     order::Decision::{self, Fresh, Replayed},
     version::{FIRST, NEWEST},
 };
+use serde_json::{Value, json};
 
 use super::{quorum::busy, *};
 use crate::{raft::log_store::test_entries::blank, state_machine::tests::key};
@@ -90,14 +91,18 @@ async fn greet_as_first_release<P: Protocol>(cluster: &Cluster, from: Process, d
 #[tokio::test]
 async fn finalizing_raises_the_version_once_and_locks_out_the_first_release() {
     let cluster = ready_to_finalize().await;
-    let finalize = async || in_time(cluster.replica.members.finalize()).await;
+    let url = format!("http://{}/admin/finalize", cluster.config.replica(LEADER).unwrap().admin);
+    let finalize = async |body: &'static str| -> Value {
+        in_time(Caller::new().post(&url).body(body).send()).await.unwrap().json().await.unwrap()
+    };
     let frontend = || greet_as_first_release(&cluster, Process::Frontend, ClientHello { wants_status: false });
     let catalog = || greet_as_first_release(&cluster, Process::Catalog, CatalogHello { incarnation: 1 });
     assert_eq!(catalog().await.0, 101);
 
     let applied = cluster.state.applied_index();
-    for changed in [true, false] {
-        assert_eq!(finalize().await, Ok(Finalized { cluster_version: NEWEST, changed }));
+    assert_eq!(finalize(r#"{"dry_run": true}"#).await["error"]["message"], "this request takes no body");
+    for (body, changed) in [("", true), ("null", false), (" {}\n", false)] {
+        assert_eq!(finalize(body).await, json!({"data": Finalized { cluster_version: NEWEST, changed }}));
         assert_eq!((cluster.state.applied_index(), cluster.state.cluster_version()), (applied + 1, NEWEST));
     }
     for (status, body) in [frontend().await, catalog().await] {
