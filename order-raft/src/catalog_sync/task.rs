@@ -509,13 +509,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn entries_that_wait_for_a_catalog_that_has_gone_count_as_failures() {
-        let leases = LeaseConfig { renew_ms: 1, ..LeaseConfig::default() };
+    async fn a_catalog_that_has_gone_shows_in_the_failures_and_in_the_health() {
+        let leases = LeaseConfig { ttl_ms: 20, renew_ms: 1, ..LeaseConfig::default() };
         let (directory, state) = open_for_tasks();
         list_many(&state, 1, 1);
-        let (catalog, ..) = Catalog::connect_with(leases, &directory, &state).await;
+        let (catalog, _, holder) = Catalog::connect_with(leases, &directory, &state).await;
         let before = events_of(&metrics::PUBLISH_FAILURES);
         drop(catalog);
         wait_until("a failure is counted", || events_of(&metrics::PUBLISH_FAILURES) > before).await;
+        wait_until("the silence is noticed", || holder.status_as_follower().problem == Some("loses contact".into()))
+            .await;
     }
 }

@@ -80,4 +80,10 @@ mod tests {
 "#;
         assert_eq!(Outline(value).text(), expected.replace("WIDE", &wide.to_string()));
     }
+
+    #[test]
+    fn a_value_that_just_fits_with_its_indent_is_not_broken() {
+        let json = format!("[{}]", "1".repeat(COLUMNS_MAX - 4));
+        assert_eq!(["  ", "   "].map(|indent| lay_out(&json, indent) == json), [true, false]);
+    }
 }

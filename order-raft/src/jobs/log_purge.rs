@@ -113,7 +113,7 @@ impl LogPurger {
 
     /// Keeps the log within `raft.log_bytes_max`. Entries differ in size by a factor of thousands, so a count limit
     /// alone could fill the disk.
-    pub(super) async fn limit_log_size(&self, report: &RaftMetrics) {
+    pub(crate) async fn limit_log_size(&self, report: &RaftMetrics) {
         let bytes = match self.log.file_bytes() {
             Ok(bytes) => bytes,
             Err(error) => return tracing::warn!(%error, "cannot read the log size"),

@@ -114,8 +114,66 @@ fn fault_in_note(text: &str) -> Option<(Part, Fault)> {
 
 #[cfg(test)]
 mod tests {
+    use std::{env, process::Command};
+
     use super::*;
-    use crate::raft::fault::FaultKind;
+    use crate::{
+        raft::{data_dir::recorded_fault, fault::FaultKind},
+        state_machine::{snapshot::stored_position, tests::list_many},
+    };
+
+    /// Holds the arguments of [`fail`], in a child process that repeats the test.
+    const CHILD: &str = "BAZAAR_TEST_STOPPER";
+    /// The exit codes of a child that has restarted, with and without a note about its fault.
+    const TOLD: i32 = 11;
+    const RESTARTED: i32 = 12;
+
+    /// Acts as a replica whose state fails while it has an unsaved entry.
+    fn fail((data, fault, is_shutting_down): (PathBuf, Fault, bool)) -> ! {
+        if data.join("state").exists() {
+            let code = if fault_before_restart() == Some((Part::State, fault)) { TOLD } else { RESTARTED };
+            exit_now(&anyhow!("restarted"), code);
+        }
+        let shutdown = CancellationToken::new();
+        if is_shutting_down {
+            shutdown.cancel();
+        }
+        let stopper = Stopper::new(&data, &shutdown);
+        let state = ReplicatedState::open(&data).unwrap();
+        stopper.protect(&state);
+        list_many(&state, 1, 1);
+        // This writes the entry to the database, but not to its files.
+        state.flush_db().unwrap();
+        state.fail(fault.clone());
+        stopper.stop_if_unusable(&state);
+        stopper.stop(Part::Log, &fault.during("the state is usable"))
+    }
+
+    #[test]
+    fn a_fault_restarts_the_replica_unless_it_is_shutting_down_or_the_data_is_not_to_blame() {
+        if let Ok(arguments) = env::var(CHILD) {
+            fail(serde_json::from_str(&arguments).unwrap());
+        }
+        let test = "a_fault_restarts_the_replica_unless";
+        let unreadable = || FaultKind::Unreadable(Path::new("1.sst").into());
+        for (kind, is_shutting_down, code, is_recorded, is_saved) in [
+            (FaultKind::Corrupt, false, RESTARTED, true, true),
+            (FaultKind::Corrupt, true, 0, true, true),
+            (unreadable(), false, TOLD, false, true),
+            (unreadable(), true, DISK_FAILED, false, true),
+            (FaultKind::Incompatible, false, TOLD, false, false),
+            (FaultKind::NoSpace, false, DISK_FAILED, false, false),
+        ] {
+            let data = tempfile::tempdir().unwrap();
+            let fault = Fault::new(kind, "why");
+            let arguments = serde_json::to_string(&(data.path(), &fault, is_shutting_down)).unwrap();
+            let mut child = Command::new(env::current_exe().unwrap());
+            let output = child.arg(test).env(CHILD, &arguments).output().unwrap();
+            assert_eq!(output.status.code(), Some(code), "{arguments}: {output:?}");
+            assert_eq!(recorded_fault(data.path(), Part::State).unwrap(), is_recorded.then_some(fault), "{arguments}");
+            assert_eq!(stored_position(data.path()).unwrap().is_some(), is_saved, "{arguments}");
+        }
+    }
 
     #[test]
     fn a_restart_believes_only_a_note_of_its_own_release() {

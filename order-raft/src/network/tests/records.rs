@@ -5,6 +5,7 @@ use std::pin::pin;
 use bazaar_runtime::storage::disk::Room;
 use futures::poll;
 use openraft::EntryPayload;
+use tokio::io::copy;
 
 use super::*;
 use crate::{network::Peers, state_machine::tests::list_many};
@@ -177,4 +178,32 @@ async fn the_follower_deletes_a_snapshot_whose_transfer_is_cancelled() {
     assert!(!link.is_open());
     drop(installing);
     eventually("the received files are deleted", || follower.incoming_directories() == 0).await;
+}
+
+#[tokio::test]
+async fn bytes_that_are_sent_again_after_a_broken_link_are_no_sign_of_life() {
+    const PASSED_BYTES: u64 = 12_000;
+    let follower = TestServer::start(TestPeer::responsive()).await;
+    let (listener, target) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), follower.address);
+    let address = listener.local_addr().unwrap().to_string();
+    // Only the start of each connection gets through.
+    tokio::spawn(async move {
+        while let Ok((client, _)) = listener.accept().await {
+            let (requests, mut client) = client.into_split();
+            let (mut replies, mut server) = TcpStream::connect(target).await.unwrap().into_split();
+            let mut requests = requests.take(PASSED_BYTES);
+            tokio::spawn(
+                async move { tokio::join!(copy(&mut requests, &mut server), copy(&mut replies, &mut client)) },
+            );
+        }
+    });
+    let mut dialer = Dialer::new(Connector::default(), Identity::Replica(1), Identity::Replica(2), address);
+    let hello = PeerHello { from: FIRST, to: SERVER_ID, kind: LinkKind::Bulk };
+    let link = dialer.dial(hello, Some(&CLUSTER.parse().unwrap())).await.unwrap();
+    let sent = Instant::now();
+    let _reply = call(&link, |caller| ToPeer::SnapshotChunk(vec![7; 1 << 20].into(), caller));
+    eventually("a part has arrived", || follower.peers.is_receiving(FIRST)).await;
+    assert!(follower.peers.get(FIRST).state().last_sign_of_life() > Some(sent));
+    let _again = snapshot_connection(&follower).await;
+    assert!(!follower.peers.is_receiving(FIRST));
 }

@@ -18,6 +18,9 @@ async fn a_log_over_its_size_limit_loses_its_older_half_although_a_follower_hang
     cluster.write_entries(20).await;
     purger.start_snapshot().await.unwrap();
     let last = cluster.state.applied_index();
+    // The first check only ends the append that hangs. Do that one now, and leave the second to the replica.
+    wait_until("the snapshot exists", || purger.view.raft_metrics().snapshot.is_some()).await;
+    purger.limit_log_size(&purger.view.raft_metrics()).await;
     wait_until("the older half is purged", || log.bounds().purged.is_some_and(|id| id.index >= last / 2)).await;
     assert!(log.bounds().first.is_some_and(|first| first < last), "{:?}", log.bounds());
     assert_eq!(order_numbers(&cluster.write(vec![buy("later")]).await.decisions).len(), 1);
