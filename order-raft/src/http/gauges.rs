@@ -195,9 +195,6 @@ mod tests {
         // The replica keeps replacing this value with what it measures on the real disk.
         let fill_disk = || *replica.condition.room.lock() = Room::Exhausted;
         expect(replica, fill_disk, &[("no_space", 1.0), ("corrupt_copies", 2.0), ("corrupt", 0.0)]).await;
-        cluster.state.note_old_corruption(Fault::corrupt("a bad block"));
-        let gauges = expect(replica, fill_disk, &[("corrupt", 1.0)]).await;
-        assert!(gauges.get("bazaar_order_problems") >= Some(2.0));
 
         cluster.depose().await;
         let follower =
@@ -206,5 +203,10 @@ mod tests {
         for name in ["quorum_ack_age_seconds", "follower_lag_entries 1", "follower_lag_seconds 1"] {
             assert!(gauges.get(&format!("bazaar_order_{name}")).unwrap().is_nan(), "{name}");
         }
+
+        // This comes last, so that no repair starts.
+        cluster.state.note_old_corruption(Fault::corrupt("a bad block"));
+        let gauges = expect(replica, fill_disk, &[("corrupt", 1.0)]).await;
+        assert!(gauges.get("bazaar_order_problems") >= Some(2.0));
     }
 }

@@ -127,6 +127,8 @@ mod tests {
     /// The exit codes of a child that has restarted, with and without a note about its fault.
     const TOLD: i32 = 11;
     const RESTARTED: i32 = 12;
+    /// The message of a fault whose file cannot be written.
+    const UNRECORDABLE: &str = "unrecordable";
 
     /// Acts as a replica whose state fails while it has an unsaved entry.
     fn fail((data, fault, is_shutting_down): (PathBuf, Fault, bool)) -> ! {
@@ -138,7 +140,8 @@ mod tests {
         if is_shutting_down {
             shutdown.cancel();
         }
-        let stopper = Stopper::new(&data, &shutdown);
+        let stopper =
+            Stopper::new(&if fault.message == UNRECORDABLE { data.join("missing") } else { data.clone() }, &shutdown);
         let state = ReplicatedState::open(&data).unwrap();
         stopper.protect(&state);
         list_many(&state, 1, 1);
@@ -155,21 +158,23 @@ mod tests {
             fail(serde_json::from_str(&arguments).unwrap());
         }
         let test = "a_fault_restarts_the_replica_unless";
-        let unreadable = || FaultKind::Unreadable(Path::new("1.sst").into());
-        for (kind, is_shutting_down, code, is_recorded, is_saved) in [
-            (FaultKind::Corrupt, false, RESTARTED, true, true),
-            (FaultKind::Corrupt, true, 0, true, true),
+        let unreadable = || Fault::unreadable("1.sst".as_ref(), "why");
+        for (fault, is_shutting_down, code, is_recorded, is_saved) in [
+            (Fault::corrupt("why"), false, RESTARTED, true, true),
+            (Fault::corrupt("why"), true, 0, true, true),
+            (Fault::corrupt(UNRECORDABLE), false, DISK_FAILED, false, true),
             (unreadable(), false, TOLD, false, true),
             (unreadable(), true, DISK_FAILED, false, true),
-            (FaultKind::Incompatible, false, TOLD, false, false),
-            (FaultKind::NoSpace, false, DISK_FAILED, false, false),
+            (Fault::new(FaultKind::Incompatible, "why"), false, TOLD, false, false),
+            (Fault::new(FaultKind::NoSpace, "why"), false, DISK_FAILED, false, false),
         ] {
             let data = tempfile::tempdir().unwrap();
-            let fault = Fault::new(kind, "why");
             let arguments = serde_json::to_string(&(data.path(), &fault, is_shutting_down)).unwrap();
             let mut child = Command::new(env::current_exe().unwrap());
-            let output = child.arg(test).env(CHILD, &arguments).output().unwrap();
+            let output = child.args([test, "--nocapture"]).env(CHILD, &arguments).output().unwrap();
             assert_eq!(output.status.code(), Some(code), "{arguments}: {output:?}");
+            let is_usable = String::from_utf8_lossy(&output.stderr).contains("the state is usable");
+            assert_eq!(is_usable, fault.kind == FaultKind::NoSpace, "{output:?}");
             assert_eq!(recorded_fault(data.path(), Part::State).unwrap(), is_recorded.then_some(fault), "{arguments}");
             assert_eq!(stored_position(data.path()).unwrap().is_some(), is_saved, "{arguments}");
         }

@@ -338,6 +338,11 @@ async fn a_new_replica_names_the_expected_cluster_and_joins_only_once_that_is_du
         let (url, request) = (replica.url("/admin/join"), json!({"cluster_id": "ours"}));
         let invite = async || Caller::new().post_json::<JoinReply>(&url, &request, WAIT_MAX).await;
         // The data directory is missing.
+        let member =
+            json!({"id": 1, "incarnation": identity.incarnation, "service": "s:1", "peers": "p:1", "admin": "a:1"});
+        let step = json!({"step": "prepare", "cluster_id": "ours", "members": [member]});
+        let prepared = Caller::new().post_json::<()>(&replica.url("/admin/bootstrap"), &step, WAIT_MAX).await;
+        assert!(matches!(&prepared, Err(CallError::Api(error)) if error.kind == ErrorKind::Internal), "{prepared:?}");
         assert!(matches!(invite().await, Err(CallError::Api(error)) if error.kind == ErrorKind::Internal));
         fs::create_dir(&data).unwrap();
         assert_eq!(invite().await.unwrap(), JoinReply { id: 1, incarnation: identity.incarnation });

@@ -104,7 +104,9 @@ async fn links_are_shared_until_the_address_of_the_member_changes() {
     let (_socket, old) = closed_port().await;
     let links = dialers.connect(SERVER_ID, &old);
     assert!(Arc::ptr_eq(&links, &dialers.connect(SERVER_ID, &old)));
-    changed().await.expect("a failed dial wakes the failure detector");
+    while peers.failure(SERVER_ID).is_none() {
+        changed().await.expect("a failed dial wakes the failure detector");
+    }
     assert!(peers.failure(SERVER_ID).unwrap().starts_with(&format!("replica 2 at {} cannot be reached", old.peers)));
 
     let moved = dialers.connect(SERVER_ID, &server.member());

@@ -91,8 +91,10 @@ async fn a_leader_does_not_serve_if_the_catalog_belongs_to_a_later_restore() {
             .unwrap_err();
         assert!(refused.to_string().contains(&format!("belongs to cluster {CLUSTER}, not to {named}")), "{refused}");
         let admitted = node.admit().map(drop);
+        let is_ready = cluster.replica.reporter.report().ready;
         // The call is only remembered briefly, so retry in case the machine stalls.
         if node.claims.expected().as_deref() == Some(named) {
+            assert_eq!(is_ready, admitted.is_ok());
             return admitted;
         }
     };

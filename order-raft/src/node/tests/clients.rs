@@ -164,7 +164,8 @@ async fn only_a_frontend_is_believed_about_the_way_to_the_leader() {
         assert_eq!(successor.is_none(), from == Frontend, "{from}");
     }
 
-    let _leader = cluster.follow("unused:1").await;
+    let admin = listen().await;
+    let _leader = cluster.follow(&admin.local_addr().unwrap().to_string()).await;
     for from in [Catalog, Frontend] {
         let mut client = Client::connect(&cluster, from).await;
         client.0.send(&ToReplica::Lead, None);
@@ -194,7 +195,8 @@ async fn the_status_follows_the_role_and_a_follower_is_ready_only_while_it_keeps
     replica.reporter.update();
     assert!(!changes.has_changed().unwrap());
 
-    let _leader = cluster.follow("unused:1").await;
+    let admin = listen().await;
+    let _leader = cluster.follow(&admin.local_addr().unwrap().to_string()).await;
     while client.report().await.unwrap().leader != Some(1) {}
     assert!(!lacks_space_on_full_disk());
     let silent = "it has not received a recent heartbeat from the leader";

@@ -1,7 +1,7 @@
 //! Who may join the cluster, how a leader steps down, and when a member must stop.
 
 use bazaar_protocol::{
-    api::{BootstrapStep, Finalized, MemberChange},
+    api::{BootstrapStep, BootstrapView, Finalized, MemberChange},
     internal::JoinRequest,
     status::events::{EventDetails, TransferCause},
 };
@@ -29,7 +29,9 @@ async fn a_running_replica_accepts_only_the_bootstrap_steps_of_its_own_cluster()
             let plan = BootstrapPlan { cluster_id: cluster_id.parse().unwrap(), members: Vec::new() };
             caller.post_json(&url, &step(plan), WAIT_MAX).await
         };
-        assert_eq!(send(CLUSTER).await.unwrap()["data"]["cluster_id"], CLUSTER);
+        let view: BootstrapView = serde_json::from_value(send(CLUSTER).await.unwrap()["data"].take()).unwrap();
+        assert_eq!((view.id, view.incarnation), (LEADER, RaftId::initial(LEADER).incarnation));
+        assert_eq!((view.cluster_id.as_deref(), view.hears_catalog), (Some(CLUSTER), false));
         let Err(CallError::Api(error)) = send("other").await else { panic!("the step is not refused") };
         let text = format!("replica 9 belongs to cluster {CLUSTER}");
         assert_eq!((error.kind, error.message), (ErrorKind::WrongCluster, text));

@@ -127,10 +127,14 @@ async fn a_transfer_fails_unless_its_target_is_a_working_voter_or_known_to_lead(
     cluster.fill_disks(&[&cluster.followers[1]]).await;
     assert_eq!(reason(transfer(2).await), (ErrorKind::TransferFailed, "replica 2's disk is full".into()));
 
+    let (kind, message) = reason(transfer(1).await);
+    assert!(kind == ErrorKind::TransferFailed && message.starts_with("replica 1 has not taken over"), "{message}");
+
     cluster.depose().await;
     assert_eq!(reason(transfer(1).await).0, ErrorKind::NotLeader);
     let no_contact = "this replica has no contact with a leader; an election may be in progress";
     assert_eq!(cluster.replica.reporter.why_not_following().as_deref(), Some(no_contact));
+    assert_eq!(cluster.node.catch_up().await, Err(ApiError::new(ErrorKind::NoLeader, no_contact)));
     let refused = cluster.change(MemberChange::Remove { id: 4 }).await.unwrap_err();
     assert_eq!((refused.kind, refused.outcome), (ErrorKind::NotLeader, None));
 }

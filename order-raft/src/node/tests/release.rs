@@ -193,6 +193,7 @@ async fn a_leader_that_is_deposed_sends_no_response_that_was_not_released() {
     }
     // This is what the node does when Raft steps down.
     node.gate.set_term(None);
+    assert_eq!(node.admit().map(drop).map_err(|error| error.kind), Err(ErrorKind::NoLeader));
     let text = "the leader changed during the read; try again";
     assert_eq!(poll!(read), Err(ApiError::new(ErrorKind::NoLeader, text).with_leader(Some(LEADER))).into());
     let text = "the leader has changed or failed; try again";
