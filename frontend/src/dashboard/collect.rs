@@ -33,12 +33,12 @@ use crate::{
 };
 
 /// The health check timeout. It is short, so that a paused process hardly delays the update.
-const HEALTH_TIMEOUT: Duration = Duration::from_millis(400);
+pub(super) const HEALTH_TIMEOUT: Duration = Duration::from_millis(400);
 /// Timeout of requests for the Raft state.
 const DETAILS_TIMEOUT: Duration = Duration::from_millis(800);
 
 /// Number of events kept per replica: enough for the incidents that are shown.
-const EVENTS_KEPT_MAX: usize = 200;
+pub(super) const EVENTS_KEPT_MAX: usize = 200;
 
 /// Addresses of a replica.
 #[derive(Debug, Clone)]
@@ -294,20 +294,48 @@ pub(crate) fn unix_ms() -> f64 {
 
 #[cfg(test)]
 mod tests {
+    use bazaar_protocol::{
+        api::{ReplicaProblem, Role},
+        status::events::EventDetails,
+    };
+
     use super::*;
     use crate::dashboard::fixtures::replica;
 
     #[test]
-    fn the_log_of_a_replica_that_missed_a_restore_is_not_shown() {
-        let mut replicas = [1, 2, 3].map(replica);
-        for (replica, cluster) in replicas.iter_mut().zip(["old", "new", "new"]) {
+    fn a_log_is_not_shown_once_its_replica_has_lost_it_or_has_missed_a_restore() {
+        let of = |cluster: &str, id| {
+            let mut replica = replica(id);
             replica.health.as_mut().unwrap().cluster_id = cluster.parse().ok();
             replica.raft.as_mut().unwrap().cluster_id = cluster.parse().unwrap();
+            replica
+        };
+        let last_known = |cluster, health| ReplicaState { health, is_current: false, ..of(cluster, 1) };
+        let empty = || Ok(Health::new(1, Role::Joining));
+        let corrupt = Ok(Health {
+            problems: vec![ReplicaProblem { id: 1, problem: "corrupt".into(), cause: None }],
+            ..Health::new(1, Role::Joining)
+        });
+        for (situation, first, has_leader, is_shown) in [
+            ("it has missed a restore", of("old", 1), true, false),
+            ("it has missed a restore, and nobody leads", of("old", 1), false, false),
+            ("it is down", last_known("new", Err(Absence::Paused)), true, true),
+            ("it was down during a restore", last_known("old", Err(Absence::Paused)), true, false),
+            ("no leader confirms that restore", last_known("old", Err(Absence::Paused)), false, true),
+            ("only its admin listener is down", last_known("new", of("new", 1).health), true, true),
+            ("it was wiped", last_known("new", empty()), true, false),
+            ("its data is corrupt", last_known("new", corrupt), true, false),
+            ("it has joined since its health check", ReplicaState { health: empty(), ..of("new", 1) }, true, true),
+        ] {
+            let mut replicas = [first, of("new", 2), of("new", 3)];
+            replicas[0].events.push(RaftEvent::new(0, 7, EventDetails::Resumed));
+            replicas[2].health.as_mut().unwrap().ready = has_leader;
+            let reports = replicas.iter().map(|it| ReplicaReport { id: it.id, health: it.health.clone() });
+            let overview = Overview::new(reports.collect());
+            forget_lost_logs(&mut replicas, &overview);
+            assert_eq!(replicas[0].events.len(), usize::from(is_shown), "{situation}");
+            assert_eq!(replicas.map(|it| it.raft.is_some()), [is_shown, true, true], "{situation}");
         }
-        let reports = replicas.iter().map(|it| ReplicaReport { id: it.id, health: it.health.clone() });
-        let overview = Overview::new(reports.collect());
-        forget_lost_logs(&mut replicas, &overview);
-        assert_eq!(replicas.map(|it| it.raft.is_some()), [false, true, true]);
     }
 
     #[test]

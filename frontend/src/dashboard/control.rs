@@ -299,6 +299,10 @@ mod tests {
     #[test]
     fn only_process_names_are_accepted() {
         assert!(["1", "12", "catalog"].into_iter().all(is_process));
-        assert!(["", "--data", "1;ls", "frontend", "replica-1", "999"].into_iter().all(|name| !is_process(name)));
+        assert!(
+            ["", "-h", "1x", "--data", "1;ls", "frontend", "replica-1", "999"]
+                .into_iter()
+                .all(|name| !is_process(name))
+        );
     }
 }

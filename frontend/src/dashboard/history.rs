@@ -99,4 +99,24 @@ mod tests {
         assert_eq!(newest(&[ObservedOutage { last_contact: 2_200.0, found: Some(2_300.0), ..outage() }]).outage, None);
         assert_eq!(newest(&[ObservedOutage { successor: Some(1), ..outage() }]).outage, None);
     }
+
+    #[test]
+    fn a_leader_that_is_elected_again_has_no_outage_after_its_election() {
+        let again = |last_contact| newest(&[ObservedOutage { lost: 2, last_contact, ..outage() }]).outage.is_some();
+        assert_eq!([1_041.0, 1_042.0].map(again), [true, false]);
+    }
+
+    #[test]
+    fn trades_stall_no_earlier_than_the_cut_and_only_if_they_were_sent_to_the_old_leader() {
+        let times = |outage| {
+            let mut failover = newest(&[]).incident.failover.unwrap();
+            failover.add(Step::new(1_030.0, 3, Action::Isolated));
+            add_steps(&outage, &mut failover);
+            [Action::TradesStalled, Action::RouteLost].map(|wanted| failover.time_of(|action| *action == wanted))
+        };
+        assert_eq!(times(outage()), [Some(1_030.0), Some(1_031.0)]);
+        assert_eq!(times(ObservedOutage { gap: Some((1_031.0, 1_053.5)), ..outage() }), [None, Some(1_031.0)]);
+        // The frontend has switched straight to the new leader.
+        assert_eq!(times(ObservedOutage { noticed: 1_050.0, ..outage() }), [Some(1_030.0), None]);
+    }
 }

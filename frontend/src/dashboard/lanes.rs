@@ -135,7 +135,10 @@ fn newest_log(replica: &ReplicaState, all: &[ReplicaState]) -> Option<LogView> {
 
 #[cfg(test)]
 mod tests {
-    use bazaar_protocol::status::raft_view::FollowerView;
+    use bazaar_protocol::{
+        api::{Health, Role},
+        status::raft_view::FollowerView,
+    };
 
     use super::*;
     use crate::dashboard::fixtures::{self, replica};
@@ -153,6 +156,8 @@ mod tests {
         assert_eq!(columns(Some(23), 40), [range(19..=28), vec![None], range(31..=40)].concat());
         assert_eq!((columns(Some(24), 40), columns(None, 40)), (range(20..=40), range(20..=40)));
         assert_eq!(columns(Some(1), 2), range(0..=20));
+        log(&mut replicas[0]).purged = Some(LogPosition { term: 6, index: 10 });
+        assert_eq!(Lanes::of(&replicas).start_of(7), Some(11));
         log(&mut replicas[0]).purged = Some(LogPosition { term: 7, index: 12 });
         assert_eq!(Lanes::of(&replicas).start_of(7), None);
     }
@@ -196,10 +201,28 @@ mod tests {
 
     #[test]
     fn a_follower_has_what_it_has_acknowledged_to_the_leader() {
-        let mut replicas = [replica(1), replica(3)];
-        log(&mut replicas[0]).last = Some(20);
-        let follower = FollowerView { id: 1, matched: Some(38), lag: None, lag_ms: None, problem: None };
-        replicas[1].raft.as_mut().unwrap().followers.push(follower);
-        assert_eq!(Lanes::of(&replicas).rows[0].log.as_ref().unwrap().last, Some(38));
+        for (situation, own_last, term, id, expected) in [
+            ("it has acknowledged more", 20, 7, 1, 38),
+            ("it has reported more", 39, 7, 1, 39),
+            ("another follower has acknowledged more", 20, 7, 2, 20),
+            ("it has left the term of this leader", 20, 8, 1, 20),
+            ("its log ends in an earlier term", 10, 7, 1, 10),
+        ] {
+            let mut replicas = [replica(1), replica(3)];
+            log(&mut replicas[0]).last = Some(own_last);
+            replicas[0].raft.as_mut().unwrap().term = term;
+            let follower = FollowerView { id, matched: Some(38), lag: None, lag_ms: None, problem: None };
+            replicas[1].raft.as_mut().unwrap().followers.push(follower);
+            assert_eq!(Lanes::of(&replicas).rows[0].log.as_ref().unwrap().last, Some(expected), "{situation}");
+        }
+    }
+
+    #[test]
+    fn an_empty_replica_lacks_every_entry_but_one_with_an_unreported_term_is_only_unknown() {
+        let empty = Ok(Health::new(1, Role::Joining));
+        let mut replicas = [ReplicaState { health: empty, raft: None, is_current: false, ..replica(1) }, replica(2)];
+        log(&mut replicas[1]).terms.clear();
+        let lanes = Lanes::of(&replicas);
+        assert_eq!([0, 1].map(|row| lanes.cell(&lanes.rows[row], 40)), [Cell::Missing, Cell::Unknown]);
     }
 }

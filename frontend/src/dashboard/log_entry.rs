@@ -63,6 +63,7 @@ mod tests {
             {"text": "confirm", "id": 1, "lines": 20},
             {"text": "return", "number": 1},
             {"text": "restock", "change": {}},
+            {"text": "members", "voters": [1]},
         ]);
         let page = json!({"data": [{"index": 5, "term": 1, "committed": true, "kind": "mixed", "items": items}]});
         let routes = Router::new().route("/admin/log", get(async move || axum::Json(page)));
@@ -84,8 +85,14 @@ mod tests {
             let entry = bazaar_test_support::wait_until("the entry arrives", attempt).await.unwrap();
             Vec::from_iter(entry.items.iter().map(|item| item["text"].as_str().unwrap().to_owned()))
         };
-        assert_eq!(seen_by(alice).await, ["alice buys", "alice holds", "restock"]);
-        assert_eq!(seen_by(Sender::Anonymous).await, ["restock"]);
-        assert_eq!(seen_by(Sender::Unrestricted).await.len(), 8);
+        assert_eq!(seen_by(alice).await, ["alice buys", "alice holds", "restock", "members"]);
+        assert_eq!(seen_by(Sender::Anonymous).await, ["restock", "members"]);
+        assert_eq!(seen_by(Sender::Unrestricted).await.len(), 9);
+        // A replica that has purged the entry responds with the next one that it has.
+        let purged = async || {
+            let error = fetch(&caller, &admin, 4, &Sender::Unrestricted).await.unwrap_err();
+            error.to_string().contains("does not have this entry").then_some(())
+        };
+        bazaar_test_support::wait_until("the entry is reported as missing", purged).await.unwrap();
     }
 }

@@ -41,6 +41,8 @@ mod past_logs;
 mod render;
 mod routes;
 pub(crate) mod stream;
+#[cfg(test)]
+mod tests;
 mod traffic;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};

@@ -69,3 +69,25 @@ fn updates(
 fn event(message: &impl Serialize) -> Result<Event, Infallible> {
     Ok(Event::default().data(serde_json::to_string(message).expect("a message can be serialized")))
 }
+
+#[cfg(test)]
+mod tests {
+    use bazaar_runtime::http::fair::Pool;
+    use futures::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn a_browser_gets_all_parts_at_once_and_then_only_those_that_change() {
+        let parts = watch::Sender::<Parts>::default();
+        let update =
+            |log: &str| parts.send_modify(|parts| parts.update(vec![("state", "a".into()), ("log", log.into())]));
+        update("a");
+        let watcher = Pool::new(WATCHERS_MAX).try_take_one(&Client::current()).unwrap();
+        let mut events = Box::pin(updates(parts.subscribe(), watcher, || true));
+        let mut ready = || std::iter::from_fn(|| events.next().now_or_never().flatten()).count();
+        assert_eq!(ready(), 2);
+        update("b");
+        assert_eq!(ready(), 1);
+    }
+}

@@ -216,4 +216,20 @@ mod tests {
         let samples = meter.read(200_000.0, Counters::default()).samples;
         assert_eq!((samples.len(), samples[0].at_ms), (121, 80_000.0));
     }
+
+    #[test]
+    fn each_bucket_is_compared_with_its_own_earlier_count() {
+        let buckets = |fast, slow, all| [(0.25, fast), (0.5, slow), (f64::INFINITY, all)];
+        let before = buckets(10.0, 30.0, 40.0);
+        assert_eq!(quantile_ms(&before, &buckets(10.0, 34.0, 44.0), 0.5), Some(375.0));
+        assert_eq!(quantile_ms(&before, &buckets(12.0, 32.0, 44.0), 0.5), Some(250.0));
+    }
+
+    #[test]
+    fn no_rate_is_negative_and_no_error_is_listed_that_has_not_happened() {
+        let mut meter = Meter::default();
+        meter.read(0.0, Counters::parse(&text(5, 0, 0, 0)));
+        let traffic = meter.read(1_000.0, Counters::parse("bazaar_frontend_failures_total{kind=\"no_leader\"} 0"));
+        assert_eq!((traffic.trades.per_second, traffic.errors), (0.0, BTreeMap::new()));
+    }
 }

@@ -158,7 +158,10 @@ fn replica_node(replica: &ReplicaState, verbs: Verbs<'_>) -> Node {
 
 #[cfg(test)]
 mod tests {
-    use bazaar_protocol::status::health::Absence;
+    use bazaar_protocol::{
+        api::{Health, ServiceAddress},
+        status::health::{Absence, FindingView},
+    };
 
     use super::*;
     use crate::dashboard::fixtures;
@@ -225,6 +228,8 @@ mod tests {
         let mut view = fixtures::view();
         fixtures::stop(&mut view.replicas[0], Absence::Down("refused".into()));
         assert_eq!(diagram(&view, &|_| &[Verb::Restart]).into_string().matches("data-verbs").count(), 1);
+        view.catalog_problem = Some(CatalogProblem::Absent(Absence::Down("refused".into())));
+        assert_eq!(diagram(&view, &|_| &[Verb::Restart]).into_string().matches("data-verbs").count(), 2);
     }
 
     #[test]
@@ -241,5 +246,117 @@ mod tests {
         assert!(shown(start(), &[]).ends_with("start replica 2. </p>"));
         assert!(shown(NextStep::Replace(2), &[Verb::Restart]).contains("<code>bazaar members replace 2</code>"));
         assert!(!next_step(&fixtures::view(), &|_| &[]).into_string().contains("next-step"));
+    }
+
+    /// The classes of the lines and then of the nodes, in the order in which they are drawn, after a `change`.
+    fn drawn(change: impl FnOnce(&mut View)) -> String {
+        let mut view = fixtures::view();
+        change(&mut view);
+        let html = diagram(&view, &|_| &[]).into_string();
+        let classes = html.split("<g class=\"").skip(1).map(|rest| rest.split('"').next().unwrap());
+        Vec::from_iter(classes).join(" ").replace("link ", "").replacen("node ", "| ", 1).replace("node ", "")
+    }
+
+    fn health(replica: &mut ReplicaState) -> &mut Health {
+        replica.health.as_mut().unwrap()
+    }
+
+    fn add_problem(replica: &mut ReplicaState) {
+        replica.raft.as_mut().unwrap().problem = Some("no contact".into());
+    }
+
+    #[test]
+    fn only_a_member_that_hears_from_the_leader_has_an_arrow_from_it() {
+        type Change = fn(&mut ReplicaState);
+        let cases: [(Role, Change, &str, &str); 11] = [
+            (Role::Follower, |_| {}, "idle heartbeats", "follower"),
+            (Role::Follower, |it| it.is_current = false, "idle heartbeats", "follower"),
+            (Role::Follower, |it| health(it).leader = Some(2), "idle idle", "follower"),
+            (Role::Follower, |it| health(it).leader = None, "idle idle", "waiting"),
+            (Role::Follower, add_problem, "idle idle", "waiting"),
+            (Role::Follower, |it| health(it).isolated = true, "cut cut", "waiting isolated"),
+            (Role::Follower, |it| it.is_member = false, "idle idle", "unrecorded"),
+            (Role::Joining, |it| it.is_member = false, "idle idle", "waiting"),
+            (Role::Learner, add_problem, "idle heartbeats", "waiting"),
+            (Role::Learner, |it| health(it).isolated = true, "cut cut", "waiting isolated"),
+            (Role::Candidate, |it| health(it).leader = None, "idle idle", "candidate"),
+        ];
+        for (number, (role, change, lines, look)) in cases.into_iter().enumerate() {
+            let shown = drawn(|view| {
+                health(&mut view.replicas[0]).role = role;
+                change(&mut view.replicas[0]);
+            });
+            assert_eq!(
+                shown,
+                format!("{lines} heartbeats trades stocks | up {look} follower leader up"),
+                "case {number}"
+            );
+        }
+    }
+
+    #[test]
+    fn no_arrow_leaves_an_isolated_leader_and_no_trades_go_to_one_that_is_down() {
+        let isolated = drawn(|view| health(&mut view.replicas[2]).isolated = true);
+        assert_eq!(isolated, "idle cut cut trades stocks | up follower follower waiting isolated up");
+        let down = drawn(|view| {
+            view.leader = None;
+            fixtures::stop(&mut view.replicas[2], Absence::Paused);
+        });
+        assert_eq!(down, "idle idle idle | up follower follower down up");
+    }
+
+    #[test]
+    fn a_finding_marks_its_suspects_unless_their_nodes_show_a_problem_already() {
+        let nodes = |suspects: [u64; 2], change: fn(&mut [ReplicaState])| {
+            let shown = drawn(|view| {
+                let suspects = suspects.map(Process::Replica).into();
+                view.condition.findings = vec![FindingView { what: "a slow link".into(), suspects }];
+                change(&mut view.replicas);
+            });
+            shown.split_once("| ").unwrap().1.to_owned()
+        };
+        assert_eq!(nodes([1, 3], |_| {}), "up follower mark follower leader mark up");
+        assert_eq!(
+            nodes([1, 3], |all| all.iter_mut().step_by(2).for_each(add_problem)),
+            "up waiting follower waiting up"
+        );
+        let isolate_the_only_voter = |all: &mut [ReplicaState]| {
+            health(&mut all[2]).voters = vec![ServiceAddress { id: 3, service: String::new() }];
+            health(&mut all[2]).isolated = true;
+        };
+        assert_eq!(nodes([2, 3], isolate_the_only_voter), "up follower follower mark leader isolated up");
+    }
+
+    #[test]
+    fn screen_readers_get_the_name_and_the_state_of_each_process() {
+        let mut view = fixtures::view();
+        add_problem(&mut view.replicas[0]);
+        health(&mut view.replicas[1]).isolated = true;
+        let html = diagram(&view, &|_| &[]).into_string();
+        let labels = html.split("role=\"img\" aria-label=\"").skip(1).map(|rest| rest.split('"').next().unwrap());
+        let expected = [
+            "frontend, ready",
+            "replica 1, follower, term 7, no leader",
+            "replica 2, follower, term 7, no leader, cut off",
+            "replica 3, leader, term 7",
+            "catalog, ready",
+        ];
+        assert_eq!(Vec::from_iter(labels), expected);
+    }
+
+    #[test]
+    fn a_legend_replaces_the_labels_of_the_lines_between_more_than_three_replicas() {
+        for (count, labels, legend) in [(3, 2, 0), (4, 0, 1)] {
+            let view = View { replicas: (1..=count).map(fixtures::replica).collect(), ..fixtures::view() };
+            let html = diagram(&view, &|_| &[]).into_string();
+            let texts = ["AppendEntries</text>", "AppendEntries</span>", "class=\"stroke "];
+            assert_eq!(texts.map(|text| html.matches(text).count()), [labels, legend, legend], "{html}");
+        }
+    }
+
+    #[test]
+    fn idle_lines_lie_beneath_the_others() {
+        let shown = drawn(|view| view.replicas.push(fixtures::replica(4)));
+        assert!(shown.starts_with("idle idle idle heartbeats heartbeats heartbeats trades"), "{shown}");
     }
 }

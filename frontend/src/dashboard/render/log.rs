@@ -226,6 +226,7 @@ fn item_text(item: &Value) -> String {
 
 #[cfg(test)]
 mod tests {
+    use bazaar_protocol::status::raft_view::LogView;
     use serde_json::json;
 
     use super::*;
@@ -265,5 +266,50 @@ mod tests {
         assert_eq!(item_text(&json!({ "key": "secret", "text": "restock BoarCo by 5" })), "restock BoarCo by 5");
         let trade = json!({ "key": "secret", "text": "sell 2 BoarCo", "account": "alice" });
         assert_eq!(item_text(&trade), "sell 2 BoarCo for alice");
+    }
+
+    #[test]
+    fn a_narrow_screen_keeps_three_entries_around_the_failover_and_the_newest_three() {
+        let kept = columns(Some(11), 40).into_iter().filter(|column| !column.is_optional).map(|column| column.index);
+        assert_eq!(Vec::from_iter(kept), [Some(10), Some(11), Some(12), None, Some(38), Some(39), Some(40)]);
+    }
+
+    fn table(rows: Vec<Lane>, last: u64, steps: &[Step]) -> String {
+        let lanes = Lanes { rows, leaders: Default::default() };
+        Table { lanes: &lanes, columns: &columns(None, last), steps, is_live: true }.render().into_string()
+    }
+
+    #[test]
+    fn wide_indexes_make_the_table_sparse() {
+        let is_sparse = |last| table(Vec::new(), last, &[]).contains("class=\"logs sparse\"");
+        assert_eq!([WIDE_INDEX_MIN - 1, WIDE_INDEX_MIN].map(is_sparse), [false, true]);
+    }
+
+    #[test]
+    fn only_the_entries_that_have_replaced_truncated_ones_are_marked_as_overwritten() {
+        let truncated = Step::new(0.0, 2, Action::Truncated { first: 39, last: 41 });
+        let html = table(Lanes::of(&fixtures::view().replicas).rows, 41, &[truncated]);
+        let marked = html.split("<td").filter(|cell| cell.split('>').next().unwrap().contains("overwritten"));
+        let links = marked.map(|cell| cell.split('"').find(|text| text.starts_with("/ui/")));
+        assert_eq!(Vec::from_iter(links), [Some("/ui/log/2/39"), Some("/ui/log/2/40")]);
+        assert!(html.contains("sample overwritten"), "{html}");
+    }
+
+    #[test]
+    fn a_row_says_how_much_is_known_of_its_log() {
+        let whole = fixtures::replica(1).raft.unwrap().log;
+        let uncommitted = LogView { committed: None, ..whole.clone() };
+        for (log, is_complete, caption) in [
+            (Some(whole.clone()), true, "commit index 40"),
+            (Some(uncommitted.clone()), true, "commit index –"),
+            (Some(LogView { last: None, ..uncommitted }), true, "no data"),
+            (Some(whole), false, "last known log"),
+            (None, false, "log unknown"),
+        ] {
+            let html = table(vec![Lane { replica: 1, log, is_complete }], 40, &[]);
+            assert!(html.contains(&format!("<small>{caption}</small>")), "{caption}: {html}");
+            // The cell has the mark, and the legend explains it.
+            assert_eq!(html.matches("commit-index").count(), if caption.ends_with("40") { 2 } else { 0 }, "{caption}");
+        }
     }
 }

@@ -182,4 +182,33 @@ mod tests {
             }
         }
     }
+
+    #[test]
+    fn three_replicas_form_a_triangle_with_its_labels_outside() {
+        let ring = Ring::new(3);
+        assert_eq!([0, 1, 2].map(|place| ring.centre(place).to_string()), ["211 280", "489 280", "350 64"]);
+        for (from, to, x, y, anchor) in
+            [(0, 1, 350.0, 300.0, "middle"), (2, 0, 270.5, 162.0, "end"), (2, 1, 429.5, 162.0, "start")]
+        {
+            let label = ring.beside(from, to);
+            assert!(label.at.distance(point(x, y)) < 0.1 && label.anchor == anchor, "{from} to {to}: {}", label.at);
+        }
+    }
+
+    #[test]
+    fn trades_take_the_shortest_way_around_the_ring() {
+        for (places, place, expected) in [
+            (4, 0, "62 97, 62 172, 97 172"),
+            (4, 1, "62 97, 62 280, 292 280"),
+            (4, 2, "62 97, 62 362, 545 362, 545 230"),
+            (4, 3, "127 64, 292 64"),
+            (5, 3, "62 31, 62 2, 535 2, 535 89"),
+            // From six replicas on, the nodes are smaller.
+            (6, 5, "127 64, 302 64"),
+        ] {
+            let points = Ring::new(places).trades(place).0;
+            assert_eq!(Vec::from_iter(points.iter().map(Point::to_string)).join(", "), expected);
+        }
+        assert_eq!(path(&Ring::new(4).trades(0).0), "M62 97L62 160Q62 172 74 172L97 172");
+    }
 }

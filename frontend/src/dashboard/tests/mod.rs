@@ -1,0 +1,181 @@
+//! Tests of the collector and its task, with fake processes that have real listeners.
+
+mod collecting;
+mod updating;
+
+use std::{collections::BTreeMap, sync::Arc, time::Instant};
+
+use axum::{
+    Json, Router,
+    extract::Request,
+    http::StatusCode,
+    response::{IntoResponse, Response},
+    routing::get,
+};
+use bazaar_protocol::{
+    ReplicaId,
+    api::{Health, MemberView, Role, ServiceAddress},
+    config::{ClusterConfig, ReadConsistency},
+    internal::{ClientHello, Protocol, StatusReport, ToReplica},
+};
+use bazaar_runtime::{
+    Caller, Clock, HttpLimits,
+    link::{Hello, replicas::Replicas},
+    security::tls::{Connector, Identity},
+};
+use bazaar_shop::codec::Extensible;
+use bazaar_test_support::wait::WAIT_MAX;
+use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
+use serde_json::json;
+use tokio::net::TcpListener;
+use tokio_util::sync::CancellationToken;
+
+use super::{
+    collect::{Collector, HEALTH_TIMEOUT},
+    control::Control,
+    fixtures,
+    model::{ReplicaState, View},
+};
+use crate::{gateway::Gateway, lookup::catalog_client::CatalogClient};
+
+/// The configured replicas. The leader, replica 3, is neither the first nor the last.
+const VOTERS: [ReplicaId; 3] = [1, 3, 5];
+/// This replica runs, but only a membership can name it.
+const NEWCOMER: ReplicaId = 4;
+
+#[derive(Default)]
+struct World {
+    /// What each replica reports. It responds with an error in place of a missing health or Raft state.
+    replicas: BTreeMap<ReplicaId, ReplicaState>,
+    /// The replicas whose admin listener got a request, in order.
+    asked: Vec<ReplicaId>,
+}
+
+struct Cluster {
+    world: Arc<Mutex<World>>,
+    members: BTreeMap<ReplicaId, MemberView>,
+    /// Whether the frontend has links to the replicas.
+    is_linked: bool,
+}
+
+impl Cluster {
+    /// Starts a healthy cluster, and returns it with the collector of a frontend.
+    async fn start(is_linked: bool) -> (Self, Collector) {
+        let world = Arc::<Mutex<World>>::default();
+        let catalog = serve(Router::new().route("/readyz", get(async || "ready\n"))).await;
+        let mut text = format!("[catalog]\nservice = '{catalog}'\n");
+        let mut members = BTreeMap::new();
+        for id in VOTERS.into_iter().chain([NEWCOMER]) {
+            let world = Arc::clone(&world);
+            let routes = Router::new()
+                .route("/{*path}", get(move |request: Request| std::future::ready(respond(id, &world, &request))));
+            let (service, admin) = (serve(routes.clone()).await, serve(routes).await);
+            let voter = id != NEWCOMER;
+            if voter {
+                text += &format!("[[replica]]\nid = {id}\nservice = '{service}'\nadmin = '{admin}'\n");
+                text += "peers = '127.0.0.1:0'\n";
+            }
+            let peers = String::new();
+            members.insert(
+                id,
+                MemberView { id, incarnation: 1, voter, service, peers, admin, lag: None, lag_ms: None, problem: None },
+            );
+        }
+        for &id in members.keys() {
+            world.lock().replicas.insert(id, fixtures::replica(id));
+        }
+        let cluster = Self { world, members, is_linked };
+        let voters = VOTERS.map(|id| ServiceAddress { id, service: cluster.members[&id].service.clone() });
+        for &id in cluster.members.keys() {
+            cluster.health(id).voters = voters.to_vec();
+            cluster.health(id).cluster_id = "bazaar-1".parse().ok();
+        }
+        cluster.health(NEWCOMER).role = Role::Learner;
+
+        let config = ClusterConfig::parse(&text).unwrap();
+        let replicas = Replicas::new(&config, Connector::default(), None, None);
+        let clock = Clock::start();
+        let (gateway, _task) = Gateway::start(&config, Arc::clone(&replicas), clock);
+        if is_linked {
+            tokio::spawn(async move { replicas.run().await });
+        }
+        let (catalog, _) =
+            CatalogClient::new(Caller::new(), config.catalog.service.clone(), ReadConsistency::Strong, WAIT_MAX);
+        (cluster, Collector::new(gateway, catalog, clock, Caller::new(), &config))
+    }
+
+    fn replica(&self, id: ReplicaId) -> MappedMutexGuard<'_, ReplicaState> {
+        MutexGuard::map(self.world.lock(), |world| world.replicas.get_mut(&id).unwrap())
+    }
+
+    fn health(&self, id: ReplicaId) -> MappedMutexGuard<'_, Health> {
+        MappedMutexGuard::map(self.replica(id), |replica| replica.health.as_mut().unwrap())
+    }
+
+    /// Sets the membership that replica `id` reports.
+    fn set_members(&self, id: ReplicaId, members: &[MemberView]) {
+        self.replica(id).raft.as_mut().unwrap().membership.members = members.to_vec();
+    }
+
+    /// Collects a view. Repeats that if a busy machine may have made a process miss its timeout.
+    async fn view(&self, collector: &mut Collector, control: Option<&Control>) -> View {
+        let attempts = async {
+            loop {
+                self.world.lock().asked.clear();
+                let started = Instant::now();
+                let view = collector.collect(control).await;
+                if started.elapsed() < HEALTH_TIMEOUT && view.knows_leader == self.is_linked {
+                    return view;
+                }
+            }
+        };
+        tokio::time::timeout(WAIT_MAX, attempts).await.expect("a view in time")
+    }
+}
+
+async fn serve(routes: Router) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    tokio::spawn(bazaar_runtime::serve(listener, routes, HttpLimits::default(), CancellationToken::new()));
+    address
+}
+
+fn respond(id: ReplicaId, world: &Mutex<World>, request: &Request) -> Response {
+    let mut world = world.lock();
+    let path = request.uri().path();
+    world.asked.extend(path.starts_with("/admin/").then_some(id));
+    let data = match (path, &world.replicas[&id]) {
+        (ClientHello::PATH, _) => return accept_link(id, request),
+        ("/health", ReplicaState { health: Ok(health), .. }) => json!(health),
+        ("/admin/raft", ReplicaState { raft: Some(raft), .. }) => json!(raft),
+        ("/admin/events", ReplicaState { events, .. }) => json!(events),
+        _ => return StatusCode::SERVICE_UNAVAILABLE.into_response(),
+    };
+    Json(json!({ "data": data })).into_response()
+}
+
+/// Over its links, replica 3 always reports that it leads.
+fn accept_link(id: ReplicaId, request: &Request) -> Response {
+    let cluster = "bazaar-1".parse().unwrap();
+    let (response, mut link) =
+        Hello::<ClientHello>::of(request, Identity::Replica(id), &cluster).unwrap().accept(&cluster);
+    let report = StatusReport {
+        role: if id == 3 { Role::Leader } else { Role::Follower },
+        leader: Some(3),
+        term: 7,
+        ready: true,
+        is_stalled: false,
+        no_space: false,
+        quorum_ack_age_ms: None,
+        cluster_version: bazaar_shop::version::NEWEST,
+        voters: Vec::new(),
+    };
+    tokio::spawn(async move {
+        while let Some((message, _)) = link.receive().await {
+            if matches!(message, ToReplica::CheckHealth { .. }) {
+                link.send(&Extensible(report.clone()), None);
+            }
+        }
+    });
+    response
+}
