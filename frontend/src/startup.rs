@@ -217,3 +217,19 @@ fn connections_max(config: &ClusterConfig) -> usize {
     }
     config.frontend.connections_max.unwrap_or(CONNECTIONS_MAX).min(allowed)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn public_connections_take_at_most_two_fifths_of_the_open_file_limit() {
+        let replica = "[[replica]]\nid = 1\nservice = '127.0.0.1:1'\npeers = '127.0.0.1:2'\nadmin = '127.0.0.1:3'";
+        let mut config = ClusterConfig::parse(replica).unwrap();
+        let allowed = open_files::percent(40);
+        for (configured, expected) in [(Some(7), 7), (Some(allowed + 1), allowed), (None, allowed.min(3_000))] {
+            config.frontend.connections_max = configured;
+            assert_eq!(connections_max(&config), expected);
+        }
+    }
+}

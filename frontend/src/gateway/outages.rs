@@ -190,4 +190,17 @@ mod tests {
         }
         assert_eq!(outages.all().count(), OUTAGES_MAX);
     }
+
+    #[test]
+    fn any_signal_counts_as_contact_but_only_trades_count_as_a_response() {
+        let mut outages = Outages::default();
+        for (now, signal) in [(10, Signal::Response), (20, Signal::Alive), (30, Signal::None)] {
+            outages.observe(at(now), signal, Some(3), || None);
+        }
+        outages.observe(at(40), Signal::None, Some(2), || None);
+        outages.observe(at(40).plus(SETTLED_AFTER), Signal::Response, Some(2), || None);
+        let outage = outages.all().next().unwrap();
+        assert_eq!((outage.last_contact, outage.last_response), (at(20), Some(at(10))));
+        assert_eq!(outage.first_response, Some(at(3_040)));
+    }
 }

@@ -387,3 +387,47 @@ fn route(directory: &Directory) -> Result<Route, ApiError> {
         None => Err(directory.why_no_leader()),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use bazaar_protocol::{ErrorKind, config::ClusterConfig, query::NewestOrder};
+    use bazaar_runtime::{
+        http::fair::{Client, Pool},
+        security::tls::Connector,
+    };
+
+    use super::*;
+    use crate::gateway::tests::trade;
+
+    fn submit<I: SentItem>(task: &mut GatewayTask, item: I) {
+        let places = Pool::new(10).try_take_one(&Client::current()).unwrap();
+        let event = task.accept(&mut vec![(vec![item], PendingResponse::new(oneshot::channel().0, places))]);
+        task.step(event);
+    }
+
+    #[test]
+    fn only_the_current_leader_shows_signs_of_life_and_its_loss_is_recorded() {
+        let replica = "[[replica]]\nid = 1\nservice = '127.0.0.1:1'\npeers = '127.0.0.1:2'\nadmin = '127.0.0.1:3'";
+        let replicas = Replicas::new(&ClusterConfig::parse(replica).unwrap(), Connector::default(), None, None);
+        let outages = SharedOutages::default();
+        let mut task = GatewayTask::new(Duration::from_secs(3_600), replicas, Clock::start(), Arc::clone(&outages));
+        let leads = |replica| GatewayEvent::Leader(Ok(Route { replica, term: replica }));
+        task.step(leads(2));
+        submit(&mut task, trade("a"));
+        submit(&mut task, Query::from(NewestOrder));
+        let events = [
+            GatewayEvent::Operations(Input::CallDone { call: 1, result: Ok(Vec::new()) }),
+            GatewayEvent::Queries(Input::CallDone { call: 2, result: Ok(Vec::new()) }),
+            GatewayEvent::Operations(Input::CallDone { call: 1, result: Err(CallError::Timeout) }),
+            leads(2),
+        ];
+        let signals = |task: &GatewayTask| events.each_ref().map(|event| task.signal(event));
+        assert_eq!(signals(&task), [Signal::Response, Signal::Alive, Signal::None, Signal::Alive]);
+
+        task.step(GatewayEvent::Leader(Err(ApiError::new(ErrorKind::NoLeader, "no leader"))));
+        task.step(leads(3));
+        assert_eq!(signals(&task), [Signal::None; 4]);
+        let recorded = Vec::from_iter(outages.lock().all().map(|it| (it.lost, it.successor, it.waited_from.is_some())));
+        assert_eq!(recorded, [(2, Some(3), true)]);
+    }
+}

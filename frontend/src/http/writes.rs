@@ -199,3 +199,17 @@ pub(super) async fn read_json_bytes<const MAX: usize>(request: Request) -> Resul
     accept_media_type(request.headers(), "application/json")?;
     Ok(Payload::<MAX>::from_request(request, &()).await?.0)
 }
+
+#[cfg(test)]
+mod tests {
+    use axum::body::Body;
+
+    use super::*;
+
+    #[test]
+    fn a_body_is_announced_with_its_length_but_never_above_the_limit() {
+        let chunked = Body::from_stream(futures::stream::empty::<std::io::Result<Vec<u8>>>());
+        let bodies = [Body::from("123"), Body::from("123456"), chunked];
+        assert_eq!(bodies.map(|body| announced_bytes(&Request::new(body), 5)), [3, 5, 5]);
+    }
+}

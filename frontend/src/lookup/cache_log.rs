@@ -85,4 +85,22 @@ mod tests {
             lines.map(|line| Vec::from_iter(names(line).take(LINE_NAMES_MAX)).join(" ") + "\n").collect();
         assert!(std::fs::read_to_string(&path).unwrap() == expected);
     }
+
+    #[test]
+    fn a_line_that_finds_the_queue_full_is_counted() {
+        let counter = &crate::metrics::CACHE_LOG_DROPPED;
+        let dropped = || {
+            let text = bazaar_runtime::telemetry::metrics::metrics_handle().render();
+            text.lines().find_map(|line| line.strip_prefix(counter.name)?.trim().parse().ok()).unwrap_or(0_u64)
+        };
+        let (lines, _queued) = mpsc::channel(1);
+        let log = CacheLog { lines };
+        // No other test drops a line.
+        let counts = [(); 2].map(|()| {
+            let before = dropped();
+            log.append(std::iter::empty());
+            dropped() - before
+        });
+        assert_eq!(counts, [0, 1]);
+    }
 }

@@ -233,4 +233,14 @@ mod tests {
         assert_eq!(look_up(), Some(unavailable(&"too many lookups are waiting")));
         assert_eq!(queue.len(), QUEUED_FETCHES_MAX);
     }
+
+    #[tokio::test]
+    async fn a_lookup_is_not_queued_for_a_catalog_that_is_disconnected() {
+        let address = bazaar_protocol::config::CatalogConfig::default().service;
+        let (client, _queue) = CatalogClient::new(Caller::new(), address, ReadConsistency::Strong, Duration::ZERO);
+        assert!(client.requests.size() <= CONCURRENT_REQUESTS_MAX);
+        client.routing().disconnected();
+        let lookup = client.stock(Fetch { name: "A".parse().unwrap(), for_cache: false }, Consistency::Current);
+        assert_eq!(lookup.now_or_never().map(Result::unwrap_err), Some(unavailable(&"not connected")));
+    }
 }

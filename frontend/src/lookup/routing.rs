@@ -173,4 +173,41 @@ mod tests {
         routing.leader_took(Duration::from_millis(60), at(230));
         assert_eq!(choices(&mut routing, 231), [Catalog; 3]);
     }
+
+    #[test]
+    fn the_oldest_unanswered_renewal_of_this_link_shows_whether_the_catalog_is_silent() {
+        let mut routing = Routing::new(PATIENCE);
+        routing.asked(at(0));
+        routing.asked(at(100));
+        routing.responded(at(0), Serving::Yes, at(101));
+        assert_eq!([350, 351].map(|now| routing.is_silent(at(now))), [false, true]);
+        (0..=OUTSTANDING_MAX).for_each(|_| routing.asked(at(400)));
+        assert_eq!(routing.outstanding.len(), OUTSTANDING_MAX);
+        routing.disconnected();
+        assert!(routing.outstanding.is_empty());
+    }
+
+    #[test]
+    fn the_leader_is_preferred_only_after_two_slow_renewals_that_took_over_twice_as_long() {
+        // The times of the last two renewals and of the last lookup at the leader, and the age of that lookup.
+        for (renewals, leader_ms, age_ms, expected) in [
+            ([11, 11], 5, 0, Leader),
+            ([10, 10], 1, 0, Catalog),
+            ([60, 1], 1, 0, Catalog),
+            ([1, 60], 1, 0, Catalog),
+            ([60, 60], 30, 999, Catalog),
+            ([60, 60], 30, 1_000, Leader),
+        ] {
+            let mut routing = Routing::new(PATIENCE);
+            for took_ms in renewals {
+                routing.responded(at(0), Serving::Yes, at(took_ms));
+            }
+            routing.leader_took(Duration::from_millis(leader_ms), at(100));
+            assert_eq!(
+                routing.first(Need::Quickest, at(100 + age_ms)),
+                expected,
+                "{renewals:?}, {leader_ms}, {age_ms}"
+            );
+        }
+    }
 }

@@ -1,7 +1,7 @@
 //! Ring buffer tests.
 
 use bazaar_shop::{
-    Cents, IdempotencyKey, Order, Quantity, Side, StockName,
+    Cents, IdempotencyKey, KeyScope, Order, Quantity, Side, StockName,
     feed::{Event, EventType, OtherEvent, Progress, UnitChange},
 };
 
@@ -124,4 +124,27 @@ fn events_that_are_larger_than_a_chunk_are_sent_whole_and_take_their_room_in_the
 #[should_panic(expected = "no gaps")]
 fn the_buffer_rejects_gaps() {
     starting_after(0).extend(orders(2..=2));
+}
+
+#[test]
+fn the_first_reader_of_an_event_does_not_decide_what_the_others_see_of_its_key_and_its_token() {
+    let scope = |name| Some(KeyScope::new(name).unwrap());
+    let key = IdempotencyKey::new("secret").unwrap().scoped(scope("till").as_ref());
+    let event = Event::Order(Order { key, ..order(1) });
+    // For each reader: its token, whether it is restricted, and whether it sees the name of the order's token.
+    let mut readers = [("till", true, true), ("shop", true, false), ("shop", false, true)];
+    for _ in 0..readers.len() {
+        let mut ring = starting_after(0);
+        ring.extend(vec![event.clone()]);
+        for (token, is_restricted, sees_name) in readers {
+            let sees = |view, text| {
+                let filter = Filter { view, scope: scope(token), is_restricted, ..Filter::default() };
+                let RingRead::Chunk(chunk) = ring.after(0, &filter) else { panic!("the buffer has the order") };
+                std::str::from_utf8(&chunk.bytes).unwrap().contains::<&str>(text)
+            };
+            let seen = (sees(View::Orders, "secret"), sees(View::Events, "till"));
+            assert_eq!(seen, (token == "till", sees_name), "{token} among {readers:?}");
+        }
+        readers.rotate_left(1);
+    }
 }

@@ -190,3 +190,17 @@ fn a_batch_is_refused_if_any_of_its_trades_finds_no_space() {
         assert_eq!(harness.error_of(id).kind, ErrorKind::NoSpace);
     }
 }
+
+#[test]
+fn a_read_moves_to_a_new_leader_and_fails_without_an_outcome_at_its_deadline() {
+    let mut harness = Harness::with_leader();
+    let id = harness.submit(vec![Work::Reads(vec![OrderByNumber(1).into()])])[0];
+    harness.finds_leader(2, 6);
+    assert_eq!(Vec::from_iter(harness.calls.iter().map(|(_, replica, _)| *replica)), [3, 2]);
+    harness.run_to(9_999);
+    assert!(!harness.has_response(id));
+    harness.now = 10_000;
+    harness.step(GatewayEvent::Tick);
+    let text = "replica 2 leads but did not handle the request in time; try again";
+    assert_eq!(*harness.error_of(id), ApiError::new(ErrorKind::NoLeader, text));
+}

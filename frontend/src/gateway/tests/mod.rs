@@ -149,7 +149,7 @@ impl Harness {
     }
 }
 
-fn trade(key: &str) -> Operation {
+pub(super) fn trade(key: &str) -> Operation {
     Trade::new(
         IdempotencyKey::new(key).unwrap(),
         StockName::new("GameStart").unwrap(),

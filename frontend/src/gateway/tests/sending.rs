@@ -157,3 +157,15 @@ fn a_retried_trade_has_been_waiting_since_it_first_arrived() {
     harness.call_succeeds();
     assert_eq!(harness.machine.waiting_since(), None);
 }
+
+#[test]
+fn a_report_of_the_same_leader_neither_repeats_a_call_nor_ends_the_pause_after_a_failure() {
+    let mut harness = Harness::with_leader();
+    harness.trade("a");
+    harness.loses_quorum();
+    harness.finds_leader(3, 5);
+    assert_eq!(harness.calls.len(), 1);
+    harness.call_fails(CallError::Timeout);
+    harness.finds_leader(3, 5);
+    assert_eq!(harness.calls.len(), 0);
+}

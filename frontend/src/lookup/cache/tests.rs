@@ -212,3 +212,43 @@ fn a_reply_to_a_request_that_was_not_sent_yet_extends_no_lease() {
     renew(&mut cache, 100 * LEASE_MS, LEASE_MS, 2);
     assert!(!is_hit(&mut cache, "A", LEASE_MS + 1));
 }
+
+/// The cache log gets a line whenever this count grows.
+#[test]
+fn a_change_is_counted_only_if_the_cached_names_change() {
+    type Act = fn(&mut Cache);
+    let mut cache = leased(&["A", "B"]);
+    let steps: [(Act, u64); 7] = [
+        (|cache| _ = invalidate(cache, "A"), 1),
+        (|cache| _ = invalidate(cache, "A"), 0),
+        (|cache| _ = cache.remove(&name("A")), 0),
+        (|cache| _ = cache.remove(&name("B")), 1),
+        (Cache::disconnect, 0),
+        (|cache| fill(cache, "A"), 1),
+        (Cache::disconnect, 1),
+    ];
+    for (number, (act, changes)) in steps.into_iter().enumerate() {
+        let before = cache.counts().changes;
+        act(&mut cache);
+        assert_eq!(cache.counts().changes - before, changes, "step {number}");
+    }
+}
+
+/// Otherwise the model checker would skip states.
+#[test]
+fn caches_that_differ_in_their_lease_or_their_entries_have_different_hashes() {
+    let hash = |cache: &Cache| {
+        let mut hasher = std::hash::DefaultHasher::new();
+        cache.hash(&mut hasher);
+        hasher.finish()
+    };
+    let mut invalidated = leased(&["A"]);
+    invalidate(&mut invalidated, "A");
+    let caches = [Cache::new(2), leased(&[]), leased(&["A"]), leased(&["B"]), invalidated];
+    assert_eq!(std::collections::BTreeSet::from_iter(caches.iter().map(hash)).len(), caches.len());
+}
+
+#[test]
+fn a_cache_is_no_larger_than_the_largest_inventory() {
+    assert_eq!(Cache::new(STOCKS_MAX + 1).capacity(), STOCKS_MAX);
+}
