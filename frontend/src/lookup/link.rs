@@ -240,7 +240,8 @@ mod tests {
                 let (response, link) = Hello::<CacheHello>::of(&request, Identity::Catalog, &"c1".parse().unwrap())
                     .unwrap()
                     .accept(&"c1".parse().unwrap());
-                assert!(accepted.send(link).is_ok());
+                // Only the first link stays open.
+                let _ = accepted.send(link);
                 std::future::ready(response)
             };
             let routes = Router::new().route(CacheHello::PATH, get(accept));
@@ -399,5 +400,20 @@ mod tests {
         catalog.0.send(&CatalogToFrontend::Refill(refill.iter().copied().map(stock).collect()), None);
         catalog.invalidate(&[], &[]).await;
         assert_eq!(cached(), refill);
+    }
+
+    #[tokio::test]
+    async fn once_the_link_has_closed_nobody_waits_for_the_catalog_or_for_a_lease() {
+        let (names, queue, responses) = queue_lookups((FETCH_MESSAGES_MAX + 1) * FETCHES_MAX);
+        let (mut catalog, lookups) = FakeCatalog::start(queue, 1).await;
+        for message in names.chunks(FETCHES_MAX).take(FETCH_MESSAGES_MAX) {
+            catalog.expect_fetch(message).await;
+        }
+        catalog.0.close();
+        let mut responses = responses.into_iter();
+        assert!(timeout(WAIT_MAX, responses.next().unwrap()).await.unwrap().is_err());
+        // The task fails the lookups that it has not sent yet in the same step.
+        assert!(responses.all(|mut response| matches!(response.try_recv(), Err(oneshot::error::TryRecvError::Closed))));
+        assert!(lookups.catalog.routing().is_disconnected() && !lookups.waits_for_lease());
     }
 }

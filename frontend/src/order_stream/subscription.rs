@@ -104,7 +104,7 @@ impl Subscription {
 
     /// Whether the leader has confirmed since `time` that it has no newer events, and this subscription has handled all
     /// that are in the buffer.
-    fn was_current_after(&self, time: Instant) -> bool {
+    pub(super) fn was_current_after(&self, time: Instant) -> bool {
         let ring = self.ring.borrow();
         ring.as_ref().is_some_and(|ring| ring.current_at > Some(time) && self.after >= ring.last(self.filter.view))
     }

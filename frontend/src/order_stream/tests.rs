@@ -1,11 +1,25 @@
-//! Ring buffer tests.
+//! Tests of the ring buffer, and of how the poller and the subscriptions share it.
 
+use std::{
+    pin::pin,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use bazaar_protocol::config::ClusterConfig;
+use bazaar_runtime::{Clock, http::fair::Client, link::replicas::Replicas, security::tls::Connector};
 use bazaar_shop::{
     Cents, IdempotencyKey, KeyScope, Order, Quantity, Side, StockName,
     feed::{Event, EventType, OtherEvent, Progress, UnitChange},
 };
+use futures::FutureExt;
+use tokio_util::sync::CancellationToken;
 
-use super::ring::{CHUNK_ORDERS_MAX, Filter, RING_ORDERS_MAX, Ring, RingRead, View, chunk_of};
+use super::{
+    KEEP_ALIVE_EVERY, STREAMS_MAX, StreamHub, Subscription,
+    ring::{CHUNK_ORDERS_MAX, Filter, RING_ORDERS_MAX, Ring, RingRead, View, chunk_of},
+};
+use crate::gateway::Gateway;
 
 fn order(number: u64) -> Order {
     Order {
@@ -146,5 +160,55 @@ fn the_first_reader_of_an_event_does_not_decide_what_the_others_see_of_its_key_a
             assert_eq!(seen, (token == "till", sees_name), "{token} among {readers:?}");
         }
         readers.rotate_left(1);
+    }
+}
+
+/// The hub of a frontend that never finds a leader.
+fn hub() -> Arc<StreamHub> {
+    let replica = "[[replica]]\nid = 1\nservice = '127.0.0.1:1'\npeers = '127.0.0.1:2'\nadmin = '127.0.0.1:3'";
+    let config = ClusterConfig::parse(replica).unwrap();
+    let (gateway, _task) =
+        Gateway::start(&config, Replicas::new(&config, Connector::default(), None, None), Clock::start());
+    Arc::new(StreamHub::new(gateway, STREAMS_MAX, KEEP_ALIVE_EVERY, CancellationToken::new()))
+}
+
+fn subscribe(hub: &Arc<StreamHub>, after: u64) -> Subscription {
+    let slot = hub.slots.try_take_one(&Client::current()).unwrap();
+    let first = chunk_of(after, None, [], &Filter::default());
+    Subscription::new(Arc::clone(hub), first, Filter::default(), Box::new(|| true), slot)
+}
+
+#[tokio::test]
+async fn a_trade_wakes_the_poller_only_for_a_subscription_and_the_buffer_ends_with_the_last_one() {
+    let hub = hub();
+    let is_woken = || hub.wakeup.notified().now_or_never().is_some();
+    hub.wake();
+    assert!(!is_woken());
+    let subscription = subscribe(&hub, 0);
+    assert!(is_woken() && !is_woken());
+    hub.wake();
+    assert!(is_woken());
+
+    let mut poller = pin!(hub.run_poller());
+    hub.wake();
+    assert!(poller.as_mut().now_or_never().is_none());
+    hub.ring.send_replace(Some(starting_after(0)));
+    drop(subscription);
+    assert!(poller.now_or_never().is_none());
+    assert!(hub.ring.borrow().is_none());
+}
+
+#[tokio::test]
+async fn a_keep_alive_needs_a_newer_confirmation_from_the_leader_and_nothing_left_to_send() {
+    let hub = hub();
+    let began = Instant::now();
+    let later = Some(began + Duration::from_millis(1));
+    for (current_at, after, expected) in
+        [(later, 5, true), (later, 4, false), (Some(began), 5, false), (None, 5, false)]
+    {
+        let mut ring = starting_after(5);
+        ring.current_at = current_at;
+        hub.ring.send_replace(Some(ring));
+        assert_eq!(subscribe(&hub, after).was_current_after(began), expected, "{current_at:?}, {after}");
     }
 }
