@@ -217,6 +217,7 @@ mod tests {
     use super::*;
     use crate::{
         http::backup::{Source, respond},
+        node::tests::wait_until,
         state_machine::tests::{apply, listing, open_for_tasks},
     };
 
@@ -285,6 +286,12 @@ mod tests {
         let replaced = routes.post(CONSENT, backup(2).await).await.unwrap().upload.unwrap();
         assert!(replaced.backup != stored.backup && replaced.incarnation != stored.incarnation);
         assert!(!routes.stop.is_cancelled());
+
+        let directory = upload::directory(routes.data.path());
+        let reminds = || warnings::of(Topic::Backup).iter().any(|text| text.ends_with(&directory.shown()));
+        wait_until("the status names the unused upload", reminds).await;
+        fs::remove_dir_all(&directory).unwrap();
+        wait_until("the warning ends with the upload", || !reminds()).await;
     }
 
     #[tokio::test]

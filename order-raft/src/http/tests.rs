@@ -300,9 +300,12 @@ async fn a_repair_gets_no_state_that_would_fill_its_disk() {
         let ask = Caller::new().post(url(&cluster, replacement::STATE_PATH)).json(&request);
         refused(ask, ErrorKind::Overloaded, "its state is 1 MB; free up disk space").await;
     }
-    let exact = StateRequest { bytes_max: cluster.state.file_bytes().unwrap(), ..request };
-    let ask = Caller::new().post(url(&cluster, replacement::STATE_PATH)).json(&exact);
-    assert_eq!(ask.send().await.unwrap().status(), 200);
+    // A state that just fits is sent. It may still grow meanwhile, because its index is built in the background.
+    let is_sent = async || {
+        let exact = StateRequest { bytes_max: cluster.state.file_bytes().unwrap(), ..request.clone() };
+        Caller::new().post(url(&cluster, replacement::STATE_PATH)).json(&exact).send().await.unwrap().status() == 200
+    };
+    in_time(async { while !is_sent().await {} }).await;
 }
 
 #[tokio::test]

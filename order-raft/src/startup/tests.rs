@@ -186,14 +186,15 @@ async fn a_failed_read_costs_a_replica_its_files_only_if_it_lasts() {
 #[tokio::test]
 async fn without_a_leader_a_replica_waits_unless_a_restart_would_get_further() {
     type Damage = fn(&Starting);
+    let intact: Damage = |_| {};
     let marked: Damage = |replica| record_fault(&replica.data, Part::Log, &Fault::corrupt("why")).unwrap();
     let stranger: Damage =
         |replica| drop(Identity::create_restored(&replica.data, RaftId::initial(1), "ours".parse().unwrap()));
     let incomplete: Damage = |replica| fs::write(replica.data.join(SYNC_MARK_FILE), "garbage").unwrap();
     // The flags say whether a failed read of the log, or of the state, has passed.
-    let cases: [(&str, Damage, Option<bool>, Option<bool>, bool); 6] = [
-        ("the log opens now", |_| {}, None, None, false),
-        ("the log is still unreadable", |_| {}, Some(false), None, true),
+    let cases = [
+        ("the log opens now", intact, None, None, false),
+        ("the log is still unreadable", intact, Some(false), None, true),
         ("the log is marked as corrupt, and the state is still unreadable", marked, None, Some(false), true),
         ("the state can now be offered to the others", marked, None, Some(true), false),
         ("the log has another owner", stranger, None, None, true),
