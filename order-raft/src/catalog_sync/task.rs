@@ -485,7 +485,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_catalog_that_delays_a_trade_is_suspended_unless_it_waited_for_frontends() {
-        let leases = LeaseConfig { ttl_ms: 20, renew_ms: 3_600_000, ..LeaseConfig::default() };
+        let leases = LeaseConfig { ttl_ms: 40, renew_ms: 3_600_000, ..LeaseConfig::default() };
         let (directory, state) = open_for_tasks();
         list_many(&state, 1, 1);
         let (mut catalog, gate, holder) = Catalog::connect_with(leases, &directory, &state).await;
@@ -496,16 +496,23 @@ mod tests {
         let grant = LeaseGrant { duration: HOUR, floor: 0 };
         assert_eq!(catalog.receive().await, ReplicaToCatalog::Granted { asked_at, grant });
 
-        for (index, waited_for_frontends, is_suspended) in [(2, HOUR, false), (3, Duration::ZERO, true)] {
+        let mut is_suspended_after = async |index, delay, waited_for_frontends| {
             apply(&state, index, &Command::new(vec![listing(&format!("L{index}"), 1)]));
             assert!(matches!(catalog.receive().await, ReplicaToCatalog::Batch { .. }));
-            tokio::time::sleep(2 * leases.ttl()).await;
+            tokio::time::sleep(delay).await;
             let checksum = state.checksum_at(index).unwrap();
             let reply = PublishReply { applied: index, exposed: index, checksum, needs_inventory: false };
             catalog.0.send(&CatalogToReplica::Published { reply, waited_for_frontends }, None);
             wait_until("the reply is handled", || gate.catalog_exposed() == index).await;
-            assert_eq!(holder.is_suspended(), is_suspended);
-        }
+            holder.is_suspended()
+        };
+        let long = leases.ttl();
+        assert!(!is_suspended_after(2, long, HOUR).await);
+        // No trade waits during this time. Only a slow machine can delay the next one.
+        tokio::time::sleep(long).await;
+        let began = Instant::now();
+        assert!(!is_suspended_after(3, Duration::ZERO, Duration::ZERO).await || began.elapsed() > leases.ttl() / 4);
+        assert!(is_suspended_after(4, long, Duration::ZERO).await);
     }
 
     #[tokio::test]

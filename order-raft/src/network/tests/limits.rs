@@ -49,7 +49,10 @@ async fn one_link_too_many_is_refused() {
     for _ in 0..LINKS_MAX {
         links.push(snapshot_connection(&server).await);
     }
-    let error = server.client().await.append_entries(append(1), option()).await.unwrap_err().to_string();
+    let mut dialer =
+        Dialer::new(Connector::default(), Identity::Replica(1), Identity::Replica(2), server.address.to_string());
+    let hello = PeerHello { from: FIRST, to: SERVER_ID, kind: LinkKind::Control };
+    let error = dialer.dial(hello, Some(&CLUSTER.parse().unwrap())).await.map(drop).unwrap_err().to_string();
     assert!(error.contains("too many peers are connected"), "{error}");
 }
 
