@@ -213,8 +213,16 @@ async fn all_stocks(gateway: &Gateway) -> Result<(StockList, u64), ApiError> {
 mod tests {
     use std::future::{pending, ready};
 
+    use bazaar_protocol::{
+        MonotonicTime,
+        config::{ClusterConfig, ReadConsistency},
+        internal::Serving,
+    };
+    use bazaar_runtime::{Caller, Clock, link::replicas::Replicas, security::tls::Connector};
+    use futures::FutureExt;
+
     use super::*;
-    use crate::lookup::routing::PATIENCE;
+    use crate::lookup::{catalog_client::CatalogClient, routing::PATIENCE};
 
     fn error<T>(kind: ErrorKind) -> Result<T, ApiError> {
         Err(ApiError::new(kind, "test"))
@@ -251,5 +259,25 @@ mod tests {
             Ok(1)
         };
         assert_eq!(catalog_or_leader(Source::Catalog, ready(()), late, ready(error(ErrorKind::NoLeader))).await, Ok(1));
+    }
+
+    #[tokio::test]
+    async fn a_slow_catalog_is_asked_first_only_if_its_response_can_fill_the_cache() {
+        const LONG: Duration = Duration::from_secs(3_600);
+        let replica = "[[replica]]\nid = 1\nservice = '127.0.0.1:1'\npeers = '127.0.0.1:2'\nadmin = '127.0.0.1:3'";
+        let config = ClusterConfig::parse(replica).unwrap();
+        let clock = Clock::start();
+        let (gateway, _task) = Gateway::start(&config, Replicas::new(&config, Connector::default(), None, None), clock);
+        for (lease, fetches) in [(LONG, 1), (Duration::ZERO, 0)] {
+            let (catalog, queue) =
+                CatalogClient::new(Caller::new(), config.catalog.service.clone(), ReadConsistency::Strong, LONG);
+            for _ in 0..2 {
+                catalog.routing().responded(MonotonicTime::ZERO, Serving::Yes, MonotonicTime::from_millis(60));
+            }
+            let lookups = Lookups::new(1, clock, catalog, None);
+            lookups.change(|cache, now| cache.renewed(now, lease, now));
+            assert!(lookups.fetch(&gateway, "A".parse().unwrap(), Consistency::Current).now_or_never().is_none());
+            assert_eq!(queue.len(), fetches, "with a lease of {lease:?}");
+        }
     }
 }

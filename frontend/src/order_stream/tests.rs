@@ -2,21 +2,24 @@
 
 use std::{
     pin::pin,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
     time::{Duration, Instant},
 };
 
 use bazaar_protocol::config::ClusterConfig;
 use bazaar_runtime::{Clock, http::fair::Client, link::replicas::Replicas, security::tls::Connector};
 use bazaar_shop::{
-    Cents, IdempotencyKey, KeyScope, Order, Quantity, Side, StockName,
+    AccountId, Cents, IdempotencyKey, KeyScope, Order, Quantity, Side, StockName,
     feed::{Event, EventType, OtherEvent, Progress, UnitChange},
 };
-use futures::FutureExt;
+use futures::{FutureExt, StreamExt};
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    KEEP_ALIVE_EVERY, STREAMS_MAX, StreamHub, Subscription,
+    STREAMS_MAX, StreamHub, Subscription,
     ring::{CHUNK_ORDERS_MAX, Filter, RING_ORDERS_MAX, Ring, RingRead, View, chunk_of},
 };
 use crate::gateway::Gateway;
@@ -169,13 +172,17 @@ fn hub() -> Arc<StreamHub> {
     let config = ClusterConfig::parse(replica).unwrap();
     let (gateway, _task) =
         Gateway::start(&config, Replicas::new(&config, Connector::default(), None, None), Clock::start());
-    Arc::new(StreamHub::new(gateway, STREAMS_MAX, KEEP_ALIVE_EVERY, CancellationToken::new()))
+    Arc::new(StreamHub::new(gateway, STREAMS_MAX, Duration::from_millis(1), CancellationToken::new()))
 }
 
+/// A subscription to the orders of alice. It loses its permission after the first chunk and two intervals.
 fn subscribe(hub: &Arc<StreamHub>, after: u64) -> Subscription {
+    let checks = AtomicUsize::new(0);
+    let may_read = Box::new(move || checks.fetch_add(1, Ordering::Relaxed) < 3);
+    let filter = Filter { account: AccountId::new("alice").ok().into(), ..Filter::default() };
     let slot = hub.slots.try_take_one(&Client::current()).unwrap();
     let first = chunk_of(after, None, [], &Filter::default());
-    Subscription::new(Arc::clone(hub), first, Filter::default(), Box::new(|| true), slot)
+    Subscription::new(Arc::clone(hub), first, filter, may_read, slot)
 }
 
 #[tokio::test]
@@ -210,5 +217,17 @@ async fn a_keep_alive_needs_a_newer_confirmation_from_the_leader_and_nothing_lef
         ring.current_at = current_at;
         hub.ring.send_replace(Some(ring));
         assert_eq!(subscribe(&hub, after).was_current_after(began), expected, "{current_at:?}, {after}");
+    }
+}
+
+#[tokio::test]
+async fn without_a_confirmation_only_the_orders_of_other_accounts_cause_a_keep_alive() {
+    let hub = hub();
+    let mut ring = starting_after(5);
+    ring.extend(orders(6..=6));
+    hub.ring.send_replace(Some(ring));
+    for (after, expected) in [(5, &[": keep-alive\n\n"][..]), (6, &[])] {
+        let chunks: Vec<_> = subscribe(&hub, after).into_chunks().skip(1).map(Result::unwrap).collect().await;
+        assert_eq!(chunks, expected);
     }
 }

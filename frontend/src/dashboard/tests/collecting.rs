@@ -62,7 +62,7 @@ async fn any_replica_can_name_a_new_one_but_only_the_leader_says_who_is_a_member
     let newcomer = cluster.members[&NEWCOMER].clone();
     let moved = MemberView { admin: cluster.members[&5].service.clone(), ..cluster.members[&5].clone() };
     cluster.set_members(1, &[newcomer.clone(), moved.clone()]);
-    cluster.set_members(3, &[cluster.members[&3].clone()]);
+    cluster.set_members(3, std::slice::from_ref(&cluster.members[&3]));
     cluster.view(&mut collector, None).await;
     assert_eq!(collector.admins(), cluster.members.iter().map(|(id, it)| (*id, it.admin.clone())).collect());
     assert_eq!(members(cluster.view(&mut collector, None).await), [(1, true), (3, true), (4, false), (5, true)]);
