@@ -7,7 +7,7 @@ use bazaar_shop::{
 };
 use serde_json::{Value, json};
 
-use crate::fakes::{Bazaar, bazaar, filling::numbered_name};
+use crate::fakes::{Bazaar, bazaar, filling::numbered_name, send};
 
 fn lines(count: usize) -> Vec<Value> {
     (0..count).map(|number| json!({"name": numbered_name(number), "type": "buy", "quantity": 1})).collect()
@@ -77,4 +77,36 @@ async fn a_request_about_a_basket_that_keeps_growing_is_refused_after_four_attem
     let response = bazaar.post("/baskets/1/cancel", "").await;
     response.assert_error(503, "overloaded", "other requests keep changing this basket");
     assert_eq!(take_attempts(&bazaar), [usual, usual + 1, usual + 2, usual + 3]);
+}
+
+#[tokio::test]
+async fn returned_units_go_back_on_sale_unless_the_client_says_otherwise() {
+    let bazaar = bazaar().await;
+    for path in ["/orders/1/returns", "/baskets/1/returns"] {
+        for (body, expected) in [("", true), (r#"{"restock":false}"#, false)] {
+            bazaar.post(path, body).await;
+            let restock = match bazaar.shared.world().operations.pop() {
+                Some(Operation::Return(request)) => request.restock,
+                Some(Operation::OnBasket(BasketRequest { action: BasketAction::Return { restock, .. }, .. })) => {
+                    restock
+                }
+                other => panic!("{path}: {other:?}"),
+            };
+            assert_eq!(restock, expected, "{path} {body}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_condition_that_would_be_ignored_or_an_invalid_hold_is_400_and_is_not_sent() {
+    let bazaar = bazaar().await;
+    let basket = json!({"lines": lines(1)});
+    for path in ["/baskets", "/baskets/1/confirm", "/baskets/1/change", "/baskets/1/returns", "/orders/1/returns"] {
+        let request = bazaar.post_to(path).header("if-match", "\"1\"").json(&basket);
+        send(request).await.assert_invalid("only a single trade can have If-Match");
+    }
+    let sale = r#"{"lines":[{"name":"BoarCo","type":"sell","quantity":1}],"hold_seconds":60}"#;
+    bazaar.post("/baskets", sale).await.assert_invalid("only buys can be held");
+    assert_eq!(bazaar.shared.world().operations, []);
+    bazaar.get("/baskets?token=two%20words").await.assert_invalid("1 to 32");
 }

@@ -92,7 +92,7 @@ async fn the_docs_page_loads_nothing_from_other_hosts() {
         }
     }
     let start = bazaar.get("/docs/swagger-initializer.js").await;
-    assert!(start.text.contains("/openapi.json"), "{}", start.text);
+    assert!(start.text.contains("/openapi.json") && page.text.contains("<html"), "{}", start.text);
     bazaar.get("/docs/nothing").await.assert_error(404, "not_found", "file not found: /docs/nothing");
 }
 

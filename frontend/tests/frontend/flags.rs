@@ -6,11 +6,11 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
-use bazaar_runtime::Caller;
+use bazaar_runtime::{Caller, security::auth::tokens::hash};
 use bazaar_test_support::{certificates, wait_until};
 use tempfile::TempDir;
 
-use crate::ui::TOKEN;
+use crate::{fakes::process, ui::TOKEN};
 
 /// A directory with a configuration, and the listener that stands for all other processes. It never responds.
 fn configured() -> (TempDir, TcpListener) {
@@ -113,4 +113,54 @@ async fn flags_set_the_threads_and_the_size_of_the_cache() {
     let started = || async { fs::read_to_string(&log).ok().filter(|text| text.contains("cache_size=")) };
     let text = wait_until("the frontend accepts requests", started).await.unwrap();
     assert!(text.contains("threads=3 cache_size=77"), "{text}");
+}
+
+#[tokio::test]
+async fn a_flag_allows_stale_lookups() {
+    let (bazaar, _directory) = process("", "--read-consistency stale-ok").await;
+    bazaar.shared.world().catalog_is_current = false;
+    let is_stale = async || (bazaar.get("/stocks").await.header("x-consistency") == "stale").then_some(());
+    wait_until("a list is stale", is_stale).await.unwrap();
+}
+
+/// Returns what a frontend logs until `text` appears. It may open 1,000 files, and has these further `settings`.
+async fn log_of_start(settings: &str, flags: &str, text: &str) -> String {
+    let (directory, _others) = configured();
+    let [config, tokens, log] = ["cluster.toml", "tokens.toml", "log"].map(|name| directory.path().join(name));
+    fs::write(&config, fs::read_to_string(&config).unwrap() + settings).unwrap();
+    certificates::write(directory.path(), ["frontend"]).unwrap();
+    fs::write(tokens, format!("[[token]]\nname = 'a'\nhash = '{}'\nscopes = ['read']", hash("a"))).unwrap();
+    let frontend = frontend(&directory, &format!("--internal 127.0.0.1:0 --admin 127.0.0.1:0 {flags}"));
+    let mut command = Command::new("sh");
+    command.env_remove("RUST_LOG");
+    command.args(["-c", r#"ulimit -n 1000 && exec "$0" "$@""#]).arg(frontend.get_program()).args(frontend.get_args());
+    let mut running = Running(command.current_dir(&directory).stderr(fs::File::create(&log).unwrap()).spawn().unwrap());
+    let poll = || {
+        let has_ended = running.0.try_wait().unwrap().is_some();
+        std::future::ready(fs::read_to_string(&log).ok().filter(|logged| has_ended || logged.contains(text)))
+    };
+    let logged = wait_until(format!("the frontend logs '{text}'"), poll).await.unwrap();
+    assert!(logged.contains(text), "{logged}");
+    logged
+}
+
+#[tokio::test]
+async fn a_frontend_warns_if_other_machines_could_trade_without_a_token() {
+    let secured =
+        "[auth]\ntokens = 'tokens.toml'\n[tls]\nca = 'ca.pem'\ncertificate = 'frontend.pem'\nkey = 'frontend.key'";
+    // Without TLS, the frontend then refuses to serve other machines at all.
+    for (settings, flags, end, warns) in [
+        ("", "--public 127.0.0.1:0", "accepting requests", false),
+        ("", "--public 0.0.0.0:0", "without TLS", true),
+        (secured, "--public 0.0.0.0:0", "accepting requests", false),
+    ] {
+        let log = log_of_start(settings, flags, end).await;
+        assert_eq!(log.contains("tokens are off, so anyone"), warns, "{log}");
+    }
+}
+
+#[tokio::test]
+async fn a_frontend_warns_if_the_open_file_limit_is_too_low_for_its_connections() {
+    let warning = "is 402, but the open file limit allows only 400 connections; raise the limit to 1005";
+    log_of_start("[frontend]\nconnections_max = 402", "--public 127.0.0.1:0", warning).await;
 }

@@ -53,6 +53,8 @@ async fn the_lease_is_requested_with_the_public_address_and_returned_at_shutdown
     let shared = bazaar.stop().await;
     // The frontend waits only briefly for the catalog to read its last message.
     wait_until("the lease is returned", || async { shared.world().has_left.then_some(()) }).await.unwrap();
+    let is_announced = async || shared.world().left_replicas.contains(&2).then_some(());
+    wait_until("the leader knows that the frontend has stopped on purpose", is_announced).await.unwrap();
 }
 
 #[tokio::test]

@@ -22,6 +22,7 @@ async fn a_flat_stock() {
     for name in ["Nobody", "", "no%23name"] {
         let missing = bazaar.get(&format!("/stocks?stock_name={name}")).await;
         assert_eq!(plain(&missing), (404, r#"{"error":{"code":404,"message":"Stock not found"}}"#));
+        assert_eq!(missing.header("x-consistency"), "");
     }
     assert_eq!((found.header("x-cache"), found.header("etag")), ("miss", "\"1@bazaar-1\""), "the headers of a lookup");
     let stale = bazaar.get("/stocks?stock_name=GameStart&consistency=stale").await;
@@ -65,6 +66,7 @@ async fn the_legacy_forms_take_the_side_in_any_case_and_read_it_back_as_it_was_s
             let response = send(bazaar.post_to(path).body(body)).await;
             assert_eq!(response.status, 200, "{path}, {side}: {}", response.text);
             let number = bazaar.shared.world().orders.len();
+            assert_eq!(bazaar.shared.world().orders[number - 1].legacy_side.is_some(), side != "buy");
             assert_eq!(bazaar.get(&format!("/orders?order_no={number}")).await.json()["data"]["trade_type"], side);
             assert_eq!(bazaar.get(&format!("/orders/{number}")).await.json()["data"]["type"], side.to_lowercase());
         }

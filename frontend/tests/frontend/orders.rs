@@ -1,5 +1,6 @@
 //! Order reads
 
+use bazaar_protocol::query::Query;
 use serde_json::json;
 
 use crate::fakes::{BAD_KEY, BAD_NAME, Bazaar, bazaar};
@@ -111,5 +112,38 @@ async fn pages_have_the_right_orders_in_both_directions() {
             next = page[format!("next_{cursor}")].as_u64();
         }
         assert_eq!(numbers, expected, "{query}");
+    }
+}
+
+#[tokio::test]
+async fn a_scanned_page_keeps_its_limit_and_has_a_cursor_only_if_orders_may_follow() {
+    let bazaar = bazaar().await;
+    for name in ["BoarCo", "GameStart", "BoarCo", "GameStart", "BoarCo"] {
+        bazaar.shared.world().add_order(name, "alice");
+    }
+    for (query, numbers, next) in [
+        ("limit=2&before=3", &[1, 2][..], None),
+        ("limit=2&before=4", &[1, 2], Some(2)),
+        ("limit=2&name=BoarCo", &[1, 3], Some(3)),
+        ("limit=2&name=GameStart", &[2, 4], None),
+    ] {
+        let page = bazaar.get(&format!("/orders?{query}")).await.json();
+        let found = Vec::from_iter(page["data"].as_array().unwrap().iter().map(|it| it["number"].as_u64().unwrap()));
+        assert_eq!((&found[..], page["next_after"].as_u64()), (numbers, next), "{query}");
+    }
+}
+
+#[tokio::test]
+async fn a_plain_page_reads_only_its_own_orders_and_any_other_uses_the_leaders_index() {
+    let bazaar = bazaar().await;
+    bazaar.shared.world().has_index = true;
+    for query in ["", "name=BoarCo", "account=alice", "order=desc"] {
+        bazaar.get(&format!("/orders?limit=2&{query}")).await;
+        let read = match bazaar.shared.world().queries.pop() {
+            Some(Query::Orders(scan)) => (false, scan.limit),
+            Some(Query::Find(search)) => (true, search.limit),
+            other => panic!("{query}: {other:?}"),
+        };
+        assert_eq!(read, (!query.is_empty(), 2), "{query}");
     }
 }

@@ -1,11 +1,12 @@
 //! In every request form, a rejected trade reports `not_applied` only if the request cannot be a retry.
 
+use bazaar_protocol::query::Query;
 use bazaar_test_support::wait_until;
 use futures::future::join_all;
 use reqwest::RequestBuilder;
 
 use crate::{
-    fakes::{Bazaar, CROSS_SITE, NO_LEADER, UNKNOWN_TOKEN, bazaar_with, send},
+    fakes::{Bazaar, CROSS_SITE, NO_LEADER, UNKNOWN_TOKEN, World, bazaar_with, send},
     tokens::guarded,
 };
 
@@ -133,11 +134,14 @@ async fn the_message_about_an_unknown_outcome_has_the_generated_key() {
 #[tokio::test]
 async fn an_accepted_trade_whose_order_cannot_be_read_has_an_unknown_outcome() {
     let bazaar = bazaar_with("").await;
-    bazaar.shared.world().lost_responses = 1;
-    bazaar.shared.world().before_read = |world, _| world.orders.clear();
-    let response = bazaar.post("/orders", TRADE).await;
-    response.assert_error(500, "internal", "the leader did not return an accepted order");
-    assert_eq!(response.json()["error"]["outcome"], "unknown");
+    let damages: [fn(&mut World, &Query); 2] = [|world, _| world.orders.clear(), |world, _| world.orders[0].number = 7];
+    for damage in damages {
+        bazaar.shared.world().lost_responses = 1;
+        bazaar.shared.world().before_read = damage;
+        let response = bazaar.post("/orders", TRADE).await;
+        response.assert_error(500, "internal", "the leader did not return an accepted order");
+        assert_eq!(response.json()["error"]["outcome"], "unknown");
+    }
 }
 
 /// On a 503, a client assumes that its write had no effect.

@@ -427,3 +427,15 @@ async fn the_key_of_a_basket_shows_nothing_once_its_token_is_bound_to_another_ac
     assert_eq!(by_key("hold-1").await.json()["data"]["basket"]["id"], 1);
     by_key("hold-2").await.assert_error(404, "key_not_found", "key not found");
 }
+
+#[tokio::test]
+async fn a_token_is_shown_with_its_own_scopes_and_account() {
+    let (bazaar, _directory) = with_tokens("").await;
+    for (token, expected) in [
+        ("reader", json!({"name": "reader", "scopes": ["read"]})),
+        ("alice-trades", json!({"name": "alice-trades", "scopes": ["read", "trade"], "account": "alice"})),
+    ] {
+        let request = bazaar.client.get(format!("http://{}/token", bazaar.public)).bearer_auth(token);
+        assert_eq!(send(request).await.json()["data"], expected);
+    }
+}

@@ -196,3 +196,11 @@ async fn a_basket_of_another_cluster_is_not_returned() {
     send(bazaar.post_to("/baskets/1/returns")).await;
     assert_eq!(bazaar.shared.world().operations.len(), 1);
 }
+
+#[tokio::test]
+async fn a_trade_with_an_old_etag_that_fails_for_another_reason_says_so() {
+    let bazaar = bazaar().await;
+    let request = bazaar.post_to("/orders").header("if-match", "\"1@other-1\"");
+    let response = send(request.body(r#"{"name":"Nobody","type":"buy","quantity":1}"#)).await;
+    response.assert_error(404, "stock_not_found", "stock not found");
+}

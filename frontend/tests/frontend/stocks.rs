@@ -83,8 +83,10 @@ async fn once_ready_a_frontend_needs_no_catalog_for_lookups() {
     let stock = bazaar.get("/stocks/GameStart").await;
     assert_eq!((stock.status, stock.header("x-cache")), (200, "bypass"), "{}", stock.text);
     assert_eq!(stock.json()["data"]["quantity"], 100);
-    let missing = bazaar.get("/stocks/none").await;
-    assert_eq!((missing.status, missing.kind().as_str()), (404, "stock_not_found"));
+    // The first name sorts before the listed ones, and the second after them.
+    for path in ["/stocks/Absent", "/stocks/none"] {
+        bazaar.get(path).await.assert_error(404, "stock_not_found", "stock not found");
+    }
     assert_eq!(bazaar.get("/stocks").await.json()["data"].as_array().unwrap().len(), 3);
 }
 
@@ -128,6 +130,37 @@ async fn stale_lookups_bypass_the_cache_and_are_marked() {
 }
 
 #[tokio::test]
+async fn a_catalog_that_is_known_to_have_no_lease_is_asked_only_for_stale_values() {
+    for (settings, query, is_stale) in
+        [("", "", false), ("", "consistency=stale", true), ("read_consistency = 'stale-ok'", "", true)]
+    {
+        let bazaar = bazaar_with(settings).await;
+        bazaar.outdate_catalog().await;
+        for path in ["/stocks/GameStart?", "/stocks?", "/stocks?limit=2&"] {
+            let response = bazaar.get(&format!("{path}{query}")).await;
+            let marked = (response.status, response.header("x-consistency") == "stale");
+            assert_eq!(marked, (200, is_stale), "{path}{query} with {settings:?}");
+        }
+        assert_eq!((bazaar.shared.fetches() > 0, bazaar.shared.world().lists > 0), (is_stale, is_stale));
+    }
+}
+
+#[tokio::test]
+async fn a_lookup_that_neither_source_can_serve_is_not_taken_for_an_unknown_stock() {
+    let bazaar = bazaar_with("health_check_interval_ms = 10").await;
+    // The frontend cannot send queries to this leader, and the catalog has not received any stocks.
+    bazaar.shared.world().cluster_version = 0;
+    bazaar.until_status("/orders", r#"{"name":"MenhirCo","type":"buy","quantity":1}"#, 503).await;
+    bazaar.shared.world().catalog_is_current = false;
+    bazaar.shared.world().log_index = 0;
+    // Without its trailing slash, the last name would be invalid.
+    for path in ["/stocks?stock_name=Nobody", "/stocks/Nobody?consistency=stale", "/stocks/Nobody%20/"] {
+        let response = bazaar.get(path).await;
+        assert_eq!((response.status, response.header("x-consistency")), (503, ""), "{path}: {}", response.text);
+    }
+}
+
+#[tokio::test]
 async fn with_stale_ok_lookups_return_old_values_while_the_catalog_has_no_lease() {
     let bazaar = bazaar_with("read_consistency = \"stale-ok\"").await;
     let current = bazaar.get("/stocks/GameStart").await;
@@ -141,7 +174,9 @@ async fn with_stale_ok_lookups_return_old_values_while_the_catalog_has_no_lease(
     let legacy = bazaar.get("/stocks?stock_name=BoarCo").await;
     assert_eq!((legacy.status, legacy.header("x-consistency")), (200, "stale"));
     // A stale copy may be missing a listed stock, so this is the leader's response.
+    bazaar.shared.world().queries.clear();
     let unknown = bazaar.get("/stocks/NotInAnOldCopy").await;
+    assert_ne!(bazaar.shared.world().queries.len(), 0);
     assert_eq!(
         (unknown.status, unknown.kind().as_str(), unknown.header("x-consistency")),
         (404, "stock_not_found", "")
@@ -178,10 +213,22 @@ async fn without_a_catalog_lookups_fail_as_catalog_unavailable() {
 
 #[tokio::test]
 async fn the_list_of_stocks_comes_from_the_catalog() {
-    let response = bazaar().await.get("/stocks").await;
-    assert_eq!(response.status, 200);
+    let bazaar = bazaar().await;
+    bazaar.shared.world().is_overloaded = true;
+    let response = bazaar.get("/stocks").await;
+    assert_eq!((response.status, response.header("x-consistency")), (200, ""));
     assert_eq!(response.json()["data"][0]["name"], "BoarCo");
     assert_eq!(response.header("x-log-index"), "5", "the list has the log index at which it was current");
+}
+
+#[tokio::test]
+async fn the_list_of_a_catalog_of_another_cluster_is_not_returned() {
+    let bazaar = bazaar().await;
+    bazaar.shared.world().catalog_is_foreign = true;
+    assert_eq!(bazaar.get("/stocks").await.header("x-cluster-id"), "bazaar-1");
+    // The leader cannot list the removed stocks.
+    let removed = bazaar.get("/stocks?removed=true").await;
+    removed.assert_error(503, "catalog_unavailable", "the catalog belongs to another cluster");
 }
 
 /// The leader's list would look complete.

@@ -297,6 +297,8 @@ async fn a_client_that_is_many_pages_behind_gets_everything_in_order() {
         let mut stream = Checked::open(&bazaar, way).await;
         stream.gets_all_after(&bazaar, |_| {}).await;
         assert!(catch_up_pages(&bazaar) >= 3, "{way:?}");
+        let has_searched = bazaar.shared.world().queries.iter().any(|query| matches!(query, Query::Find(_)));
+        assert_eq!(has_searched, way.0 == "/orders/stream" && way.1, "only the orders of one account use the index");
         stream.gets_all_after(&bazaar, |world| world.add_history(3)).await;
     }
 }
@@ -456,4 +458,38 @@ async fn a_stream_starts_again_if_the_leader_has_other_orders_under_the_same_num
     let reset = async { while !follower.block().await.starts_with("event: reset") {} };
     timeout(WAIT_MAX, reset).await.expect("the stream starts again");
     assert_eq!(follower.numbers(2).await, [1, 2]);
+}
+
+#[tokio::test]
+async fn a_stream_starts_again_if_the_leader_has_lost_its_last_event() {
+    let bazaar = bazaar().await;
+    let mut follower = Follower::sent(bazaar.client.get(format!("http://{}/events/stream", bazaar.public))).await;
+    trade(&bazaar, 2).await;
+    assert_eq!(follower.numbers(2).await, [1, 2]);
+    // All orders of the fake have the same time, so only their count shows the loss.
+    bazaar.shared.world().orders.pop();
+    let reset =
+        async { while !follower.block().await.contains("rolled back to an earlier state; all of its events") {} };
+    timeout(WAIT_MAX, reset).await.expect("the stream starts again");
+    assert_eq!(follower.numbers(1).await, [1]);
+}
+
+#[tokio::test]
+async fn a_stream_that_is_up_to_date_waits_until_the_leaders_new_events_have_no_gap() {
+    let bazaar = bazaar_of(frequent_keep_alive(), "").await;
+    let mut follower = Follower::open(&bazaar, "").await;
+    // This comment shows that the poller has found its start.
+    let confirmed = async { while follower.block().await != ": keep-alive" {} };
+    timeout(WAIT_MAX, confirmed).await.expect("a keep-alive comment");
+    {
+        let mut world = bazaar.shared.world();
+        world.add_order("BoarCo", "alice");
+        world.orders[0].number = 2;
+        world.queries.clear();
+    }
+    bazaar.until("a second attempt", |world| world.queries.len() >= 2).await;
+    bazaar.shared.world().orders[0].number = 1;
+    assert_eq!(follower.numbers(1).await, [1]);
+    bazaar.shared.world().add_order("BoarCo", "alice");
+    assert_eq!(follower.numbers(1).await, [2]);
 }

@@ -85,6 +85,9 @@ async fn an_operation_is_not_sent_before_the_cluster_has_its_version() {
     let refused = bazaar.post("/orders", BUY_3).await;
     assert_eq!((refused.kind().as_str(), refused.header("retry-after")), ("upgrading", "1"));
     assert_eq!(bazaar.shared.world().requests.len(), calls);
+    let read = bazaar.client.get(format!("http://{}/orders/1", bazaar.public)).send().await.unwrap();
+    let body: serde_json::Value = read.json().await.unwrap();
+    assert_eq!((body["error"]["kind"].as_str(), body["error"].get("outcome")), (Some("upgrading"), None));
     bazaar.shared.world().cluster_version = 1;
     bazaar.until_status("/orders", r#"{"name":"GameStart","type":"sell","quantity":1}"#, 200).await;
 }

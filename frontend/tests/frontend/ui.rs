@@ -60,6 +60,7 @@ async fn the_dashboard_works_without_scripts_and_allows_no_external_content() {
     let page = wait_until("the dashboard shows the leader", with_leader).await.unwrap();
     assert_eq!((page.status, page.header("content-type")), (200, "text/html; charset=utf-8"));
     assert_eq!(bazaar.get("/").await.header("content-type"), page.header("content-type"), "/ leads to the dashboard");
+    assert_eq!(page.header("referrer-policy"), "no-referrer");
     let policy = page.header("content-security-policy");
     for rule in [
         "default-src 'none'",

@@ -1,6 +1,7 @@
 //! A fake catalog and three fake order replicas with real listeners. Tests can read and change their state.
 
 pub(crate) mod filling;
+mod process;
 mod reads;
 mod world;
 
@@ -18,17 +19,18 @@ use std::{
 use axum::{
     Router,
     extract::{Request, State},
+    http::Uri,
     response::{IntoResponse, Response},
     routing::get,
 };
 use bazaar_frontend::{Listeners, Options, run};
 use bazaar_protocol::{
     ApiError, CommitStatus, ErrorKind, ReplicaId,
-    api::{Data, Health, Role, ServiceAddress, StockList, headers, stock_list::StockPageQuery},
+    api::{Data, Health, Role, ServiceAddress, StockList, headers, leases::FrontendStatus, stock_list::StockPageQuery},
     config::ClusterConfig,
     internal::{
-        CacheHello, CatalogToFrontend, ClientHello, Fetch, FrontendToCatalog, Protocol, Reading, Serving, StatusReport,
-        Submitted, ToReplica,
+        CacheHello, CatalogToFrontend, ClientHello, Fetch, FrontendToCatalog, InvalidatedStocks, Protocol, Reading,
+        Serving, StatusReport, Submitted, ToReplica,
     },
     limits::READS_ORDERS_MAX,
     query::{Query, QueryResult},
@@ -53,6 +55,8 @@ use serde_json::Value;
 use tokio::{net::TcpListener, sync::Notify, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
 
+pub(crate) use self::process::process;
+
 // Error reasons that several tests expect.
 pub(crate) const BAD_NAME: &str = "stock name must be 1 to 64 letters";
 pub(crate) const BAD_KEY: &str = "idempotency key must be 1 to 255 printable ASCII characters";
@@ -74,6 +78,13 @@ fn order_time() -> Timestamp {
 pub(crate) struct World {
     pub(crate) cluster_id: String,
     pub(crate) leader: Option<ReplicaId>,
+    /// As in the leader's health.
+    pub(crate) is_stalled: bool,
+    pub(crate) no_space: bool,
+    /// These replicas close their links and refuse new ones.
+    pub(crate) hidden: Vec<ReplicaId>,
+    /// The replicas to which the frontend has announced its shutdown.
+    pub(crate) left_replicas: Vec<ReplicaId>,
     pub(crate) stocks: BTreeMap<StockName, Stock>,
     pub(crate) orders: Vec<Order>,
     /// The events that are not orders.
@@ -97,6 +108,14 @@ pub(crate) struct World {
     pub(crate) lease_millis: u64,
     pub(crate) cacheable: bool,
     pub(crate) catalog_is_current: bool,
+    /// The catalog's probe succeeds even if the catalog is not current.
+    pub(crate) catalog_says_ready: bool,
+    /// The number of requests for lists that the catalog received.
+    pub(crate) lists: usize,
+    /// The catalog's lists name another cluster.
+    pub(crate) catalog_is_foreign: bool,
+    /// What the catalog reports about its links.
+    pub(crate) frontends: Vec<FrontendStatus>,
     /// The leader executes this many calls with trades, but responds with an error.
     pub(crate) lost_responses: usize,
     /// The leader rejects all calls as `overloaded`, so their requests stay in the frontend's queue.
@@ -185,11 +204,21 @@ pub(crate) async fn start(settings: &str, lease_millis: u64) -> Bazaar {
 }
 
 async fn start_of(options: Options, settings: &str, lease_millis: u64) -> Bazaar {
+    let (text, shared) = start_fakes(settings, lease_millis).await;
+    start_frontend(options, Arc::new(ClusterConfig::parse(&text).unwrap()), shared).await
+}
+
+/// Starts the catalog and the replicas, and returns the configuration for a frontend.
+async fn start_fakes(settings: &str, lease_millis: u64) -> (String, Arc<Shared>) {
     // Under `cargo test`, all frontends and their clients share one per-process limit, often only 1,024.
     open_files::raise_limit(0).unwrap();
     let world = World {
         cluster_id: "bazaar-1".into(),
         leader: Some(2),
+        is_stalled: false,
+        no_space: false,
+        hidden: Vec::new(),
+        left_replicas: Vec::new(),
         stocks: [("GameStart", 1_599, 100), ("BoarCo", 2_375, 50), ("MenhirCo", 4_200, 0)]
             .into_iter()
             .map(|(name, price, quantity)| (StockName::new(name).unwrap(), stock(name, price, quantity)))
@@ -208,6 +237,10 @@ async fn start_of(options: Options, settings: &str, lease_millis: u64) -> Bazaar
         lease_millis,
         cacheable: true,
         catalog_is_current: true,
+        catalog_says_ready: false,
+        lists: 0,
+        catalog_is_foreign: false,
+        frontends: Vec::new(),
         lost_responses: 0,
         is_overloaded: false,
         refused_keys: BTreeSet::new(),
@@ -232,7 +265,7 @@ async fn start_of(options: Options, settings: &str, lease_millis: u64) -> Bazaar
         text += &format!("[[replica]]\nid = {id}\nservice = \"{service}\"\n");
         text += "peers = \"127.0.0.1:0\"\nadmin = \"127.0.0.1:0\"\n";
     }
-    start_frontend(options, Arc::new(ClusterConfig::parse(&text).unwrap()), shared).await
+    (text, shared)
 }
 
 async fn start_frontend(options: Options, mut config: Arc<ClusterConfig>, shared: Arc<Shared>) -> Bazaar {
@@ -358,6 +391,20 @@ impl Bazaar {
         wait_until(format!("the fakes have seen {what}"), poll).await.unwrap();
     }
 
+    /// Takes the catalog's lease away, and waits until the frontend has heard of that.
+    pub(crate) async fn outdate_catalog(&self) {
+        let (renewals, link) = {
+            let mut world = self.shared.world();
+            world.catalog_is_current = false;
+            world.ack = None;
+            (world.renewals, world.link.clone().unwrap().0)
+        };
+        self.until("a lease request", |world| world.renewals > renewals).await;
+        // The frontend handles messages in order, so its acknowledgement comes after it has read the response.
+        link.send(&CatalogToFrontend::Invalidate(InvalidatedStocks::Named(Vec::new())), None);
+        self.until("the acknowledgement", |world| world.ack.is_some()).await;
+    }
+
     /// Removes the leader and waits for the frontend to notice. Until then, a trade could be in flight to the old
     /// leader at its deadline and would get 504 instead of 503.
     pub(crate) async fn lose_leader(&self) {
@@ -410,28 +457,40 @@ fn catalog_routes(shared: Arc<Shared>) -> Router {
         .route("/stocks", get(catalog_list))
         .route(CacheHello::PATH, get(connect))
         .route("/readyz", get(catalog_ready))
+        .route("/frontends", get(catalog_frontends))
         .with_state(shared)
 }
 
 async fn catalog_ready(State(shared): State<Arc<Shared>>) -> Response {
-    if shared.world().catalog_is_current {
+    let world = shared.world();
+    if world.catalog_is_current || world.catalog_says_ready {
         return "ready\n".into_response();
     }
     ApiFailure::new(ErrorKind::NoLeader, "no lease from an order leader").into_response()
 }
 
+async fn catalog_frontends(State(shared): State<Arc<Shared>>) -> axum::Json<Data<Vec<FrontendStatus>>> {
+    axum::Json(Data { data: shared.world().frontends.clone() })
+}
+
 async fn catalog_list(
     State(shared): State<Arc<Shared>>,
     bazaar_runtime::Query(query): bazaar_runtime::Query<StockPageQuery>,
+    uri: Uri,
 ) -> Result<Response, ApiFailure> {
-    let world = shared.world();
-    world.serving().check()?;
+    let mut world = shared.world();
+    world.lists += 1;
+    let is_stale = uri.query().unwrap_or_default().split('&').any(|pair| pair == "consistency=stale");
+    if !is_stale {
+        world.serving().check()?;
+    }
     let list = match query.page()? {
         Some(page) => page.select(world.stocks.range((page.start(), Bound::Unbounded)).map(|(_, stock)| stock)),
         None => StockList::all(world.stocks.values()),
     };
-    let head = [(headers::LOG_INDEX, world.log_index.to_string()), (headers::CLUSTER_ID, world.cluster_id.clone())];
-    Ok((head, axum::Json(list)).into_response())
+    let cluster = if world.catalog_is_foreign { "other-1" } else { &world.cluster_id };
+    let head = [(headers::LOG_INDEX, world.log_index.to_string()), (headers::CLUSTER_ID, cluster.to_owned())];
+    Ok((head, is_stale.then_some([(headers::CONSISTENCY, "stale")]), axum::Json(list)).into_response())
 }
 
 async fn connect(State(shared): State<Arc<Shared>>, request: Request) -> Result<Response, ApiFailure> {
@@ -511,6 +570,9 @@ async fn health(State((id, shared)): State<Replica>) -> axum::Json<Data<Health>>
 }
 
 async fn connect_replica(State((id, shared)): State<Replica>, request: Request) -> Result<Response, ApiFailure> {
+    if shared.world().hidden.contains(&id) {
+        return Err(ApiFailure::new(ErrorKind::Overloaded, "hidden"));
+    }
     let cluster = shared.world().cluster_id.parse().unwrap();
     let (response, mut link) = Hello::<ClientHello>::of(&request, Identity::Replica(id), &cluster)?.accept(&cluster);
     let closing = shared.world().links.clone();
@@ -518,14 +580,14 @@ async fn connect_replica(State((id, shared)): State<Replica>, request: Request) 
         while let Some((message, _)) = link.receive().await {
             let mut world = shared.world();
             match message {
-                _ if world.cluster_id != *cluster => return,
+                _ if world.cluster_id != *cluster || world.hidden.contains(&id) => return,
                 ToReplica::CheckHealth { .. } => link.send(&Extensible(world.report(id)), None),
                 ToReplica::Submit(operations, caller) => {
                     link.reply(caller, &world.submit(id, &operations).map_err(Into::into))
                 }
                 ToReplica::Read(queries, caller) => link.reply(caller, &world.reads(id, &queries).map_err(Into::into)),
                 ToReplica::Lead | ToReplica::Found { .. } => {}
-                ToReplica::Leave => return,
+                ToReplica::Leave => return world.left_replicas.push(id),
             }
         }
     }));
