@@ -125,6 +125,14 @@ impl Context {
         Ok(Self { frontend, printer: Printer::new(output, color.wanted()), is_default_url, has_bundle, config, args })
     }
 
+    /// The context of `--config FILE`. Unlike [`Self::new`], it leaves the hints of other tests in this process alone.
+    #[cfg(test)]
+    pub(crate) fn of_file(config: PathBuf) -> Result<Self> {
+        let (output, color, access) = (Format::Json, Colour::Never, AccessArgs::default());
+        let args = GlobalArgs { url: None, config: Some(config.clone()), access, output, color };
+        Self::with_config(args, config, Purpose::Files)
+    }
+
     /// Returns a copy of this context with its certificates and token loaded, so that it can send requests. They come
     /// from `access`, or from the global flags if that is `None`.
     pub(crate) fn connected(&self, access: Option<AccessArgs>) -> Result<Self> {

@@ -49,3 +49,27 @@ pub(crate) async fn run_job<T: DeserializeOwned>(arguments: &[OsString]) -> Resu
 pub(crate) fn other_version(program: &Path) -> String {
     format!("{} is from a different release than this CLI", program.display())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_failure_is_explained_by_the_first_error_or_else_by_what_is_known() {
+        for (stderr, reason) in [
+            ("note: a\nerror: first\nerror: second\n", "first"),
+            ("panicked\nat main\n", "panicked\nat main"),
+            ("\n", "exit status: 7"),
+        ] {
+            let arguments = ["-c", "printf %s \"$0\" >&2; exit 7", stderr].map(Into::into);
+            assert_eq!(first_error(&run(Path::new("/bin/sh"), &arguments).await.unwrap()), reason);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_file_that_cannot_be_executed_is_not_called_missing() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let error = run(file.path(), &[]).await.unwrap_err();
+        assert_eq!(error.to_string(), format!("cannot run {}", file.path().display()));
+    }
+}

@@ -41,6 +41,8 @@ mod names;
 mod process;
 mod readiness;
 mod servers;
+#[cfg(test)]
+mod tests;
 
 use std::{
     path::{Path, PathBuf},

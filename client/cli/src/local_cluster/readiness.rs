@@ -105,3 +105,85 @@ impl LocalCluster {
             })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use bazaar_protocol::api::ReplicaProblem;
+
+    use super::*;
+    use crate::local_cluster::{
+        Name::{Catalog, Frontend, Replica},
+        tests::{DOWN, Reply, Stage, member},
+    };
+
+    /// Whether a start gives up on a process that responds with `error`.
+    async fn gives_up(stage: &Stage, name: Name, error: &ApiError, waited: Duration) -> bool {
+        stage.cluster.needs_operator(name, error, waited, false).await.unwrap()
+    }
+
+    fn no_leader() -> ApiError {
+        ApiError::new(ErrorKind::NoLeader, "")
+    }
+
+    #[tokio::test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "reads the environment of a shell")]
+    async fn a_start_waits_for_a_replica_that_can_become_ready_by_itself() {
+        let stage = Stage::with(&[Replica(1), Replica(2)]).await;
+        let empty = Health::new(2, Role::Joining);
+        let corrupt = Health { problems: vec![ReplicaProblem::new(2, "corrupt")], ..empty.clone() };
+        let learner = Health { role: Role::Learner, ..member(2) };
+        // The reply of replica 2, and whether the start gives up: at first, and after the time for a repair.
+        let cases: [(&str, Reply, [bool; 2]); 9] = [
+            ("a voter", Ok(member(2)), [false, false]),
+            ("still starting", DOWN, [false, false]),
+            ("empty", Ok(empty.clone()), [true, true]),
+            ("corrupt", Ok(corrupt.clone()), [false, true]),
+            ("outdated", Ok(Health { outdated: true, ..corrupt }), [true, true]),
+            ("emptied for a repair", Ok(Health { corrupt_copies: 1, ..empty }), [false, true]),
+            ("a learner after a repair", Ok(Health { corrupt_copies: 1, ..learner.clone() }), [false, true]),
+            ("another learner", Ok(learner), [true, true]),
+            ("isolated after a repair", Ok(Health { corrupt_copies: 1, isolated: true, ..member(2) }), [true, true]),
+        ];
+        for (what, reply, expected) in cases {
+            stage.reply(2, [reply]);
+            let after = async |waited| gives_up(&stage, Replica(2), &no_leader(), waited).await;
+            assert!(!after(GRACE / 2).await, "{what}");
+            assert_eq!([after(GRACE).await, after(REPAIR_TIMEOUT).await], expected, "{what}");
+        }
+    }
+
+    #[tokio::test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "reads the environment of a shell")]
+    async fn a_start_does_not_wait_for_processes_that_are_stopped_or_paused() {
+        let mut stage = Stage::with(&[Replica(2)]).await;
+        let no_catalog = ApiError::new(ErrorKind::CatalogUnavailable, "");
+        assert!(!gives_up(&stage, Frontend(1), &no_leader(), GRACE).await);
+        assert!(gives_up(&stage, Frontend(1), &no_catalog, GRACE).await);
+        let catalog = stage.start(stage.label(Catalog)).await;
+        assert!(!gives_up(&stage, Frontend(1), &no_catalog, GRACE).await);
+        catalog.pause().await.unwrap();
+        assert!(gives_up(&stage, Frontend(1), &no_catalog, GRACE).await);
+
+        stage.reply_all([Ok(member(1)), DOWN, DOWN]);
+        assert!(!gives_up(&stage, Replica(1), &no_leader(), GRACE).await, "replica 2 is starting");
+        stage.process(Replica(2)).pause().await.unwrap();
+        assert!(gives_up(&stage, Replica(1), &no_leader(), GRACE).await, "there is no quorum");
+        let is_new = true;
+        assert!(!stage.cluster.needs_operator(Replica(1), &no_leader(), GRACE, is_new).await.unwrap());
+    }
+
+    #[tokio::test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "reads the environment of a shell")]
+    async fn even_the_first_start_does_not_wait_for_the_frontend_of_another_cluster() {
+        let stage = Stage::with(&[Catalog]).await;
+        for (name, id, expected) in
+            [(Frontend(1), "other", true), (Frontend(1), "ours", false), (Catalog, "other", false)]
+        {
+            let error = ApiError { cluster_id: Some(id.parse().unwrap()), ..no_leader() };
+            for is_new in [false, true] {
+                let gives_up = stage.cluster.needs_operator(name, &error, GRACE, is_new).await.unwrap();
+                assert_eq!(gives_up, expected, "{name} of {id}");
+            }
+        }
+    }
+}

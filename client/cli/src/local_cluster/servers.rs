@@ -220,3 +220,81 @@ fn last_line(log: &Path) -> io::Result<String> {
     let line = lines.next().unwrap_or_default();
     Ok(line.strip_prefix("error: ").unwrap_or(line).to_owned())
 }
+
+#[cfg(test)]
+mod tests {
+    use tokio::{io::AsyncReadExt, time::timeout};
+
+    use super::*;
+    use crate::local_cluster::tests::Stage;
+
+    /// A catalog that runs this shell script.
+    fn catalog(stage: &Stage, script: &str, listeners: Vec<Listener>) -> Server {
+        let command = ["/bin/sh", "-c", script].map(Into::into).into();
+        Server { name: Name::Catalog, command, config: stage.cluster.context.config_path(), listeners }
+    }
+
+    fn listener(host: &str, port: u16) -> Listener {
+        Listener { process: Name::Catalog, name: "service".into(), address: format!("{host}:{port}").parse().unwrap() }
+    }
+
+    #[tokio::test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "reads the environment of a shell")]
+    async fn a_port_may_be_in_use_only_by_the_process_that_is_replaced() {
+        let taken = TcpListener::bind("127.0.0.1:0").unwrap();
+        let port = taken.local_addr().unwrap().port();
+        let mut stage = Stage::new().await;
+        let directory = stage.cluster.directory.clone();
+        let server = catalog(&stage, "", vec![listener("127.0.0.1", port)]);
+        let own = Label { listeners: server.listeners.clone(), ..stage.label(Name::Catalog) };
+        let at = |host| Label { listeners: vec![listener(host, port)], ..own.clone() };
+        for (user, advice) in [
+            (own.clone(), None),
+            (at("0.0.0.0"), None),
+            (at("127.0.0.2"), Some("or stop another process")),
+            (Label { name: Name::Replica(1), ..own.clone() }, Some("or stop the cluster whose replica-1 has it")),
+            (Label { data: stage.path("other"), ..own.clone() }, Some("or stop the cluster whose catalog has it")),
+        ] {
+            let user = stage.start(user).await;
+            match (server.must_have_ports(&directory), advice) {
+                (Ok(()), None) => {}
+                (Err(error), Some(advice)) if error.to_string().contains(advice) => {}
+                (result, _) => panic!("{result:?} beside {user:?}"),
+            }
+            user.kill().await.unwrap();
+        }
+        let user = stage.start(own).await;
+        assert!(users_of(&listener("0.0.0.0", port)).unwrap().contains(&user));
+    }
+
+    #[tokio::test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "waits for the end of a named pipe")]
+    async fn a_server_that_cannot_be_recorded_is_not_left_running() {
+        let stage = Stage::new().await;
+        let directory = &stage.cluster.directory;
+        fs::create_dir(directory.path.join("run/catalog.pid")).unwrap();
+        // Its log is a pipe, which closes when the server has exited.
+        let log = directory.log_file(Name::Catalog);
+        assert!(Command::new("mkfifo").arg(&log).status().await.unwrap().success());
+        let mut pipe = tokio::net::unix::pipe::OpenOptions::new().open_receiver(&log).unwrap();
+        let server = catalog(&stage, "exec sleep 600", Vec::new());
+        let error = server.launch(directory).await.unwrap_err().to_string();
+        assert!(error.starts_with("cannot write") && error.ends_with("catalog.pid"), "{error}");
+        timeout(READY_TIMEOUT, pipe.read_to_end(&mut Vec::new())).await.expect("the server still runs").unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_failed_start_quotes_the_last_line_of_the_log_that_is_no_note() {
+        let stage = Stage::new().await;
+        let directory = &stage.cluster.directory;
+        let log = directory.log_file(Name::Catalog);
+        let long = "an earlier run\n".repeat(LOG_END_BYTES as usize) + "error: the disk is full\nnote: a hint\n \n";
+        for (text, reason) in
+            [("", ""), ("note: a hint\n", ""), ("panicked", ": panicked"), (&long, ": the disk is full")]
+        {
+            fs::write(&log, text).unwrap();
+            let expected = format!("catalog did not start{reason}; see {}", log.display());
+            assert_eq!(did_not_start(Name::Catalog, directory), expected);
+        }
+    }
+}

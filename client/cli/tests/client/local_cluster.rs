@@ -4,11 +4,12 @@ use std::{
     fs::{self, File},
     io::Write,
     net::SocketAddr,
-    os::unix::fs::symlink,
+    os::unix::fs::{PermissionsExt, symlink},
     path::PathBuf,
     process::{Output, Stdio},
 };
 
+use futures::future::join_all;
 use tempfile::TempDir;
 use tokio::{
     io::{AsyncBufReadExt, BufReader},
@@ -26,15 +27,19 @@ struct Stopped {
     fake: Fake,
     directory: TempDir,
     config: String,
-    _ports: [((TcpStream, TcpListener), SocketAddr); 4],
+    _ports: [((TcpStream, TcpListener), SocketAddr); 7],
 }
 
 impl Stopped {
     async fn new() -> Self {
         // On the file system of the binary, so that it can have a hard link to it.
         let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-        let ports = [closed_port().await, closed_port().await, closed_port().await, closed_port().await];
-        let config = write_config(directory.path(), ports.each_ref().map(|(_, address)| *address));
+        let ports: [_; 7] = join_all([(); 7].map(|()| closed_port())).await.try_into().unwrap();
+        let [public, internal, admin, others @ ..] = ports.each_ref().map(|(_, address)| *address);
+        let config = write_config(directory.path(), others);
+        // A stop looks for a frontend that was started by hand, and the default ports may belong to another cluster.
+        let frontend = format!("[frontend]\npublic = '{public}'\ninternal = '{internal}'\nadmin = '{admin}'\n");
+        fs::write(&config, frontend + &fs::read_to_string(&config).unwrap()).unwrap();
         let this = Self { fake: Fake::start().await, directory, config, _ports: ports };
         fs::create_dir(this.path("log")).unwrap();
         fs::write(this.log(), "first\n").unwrap();
@@ -65,6 +70,9 @@ async fn a_stopped_cluster_has_no_status_and_nothing_to_compact() {
     ended(&cluster.run("status").await, 3, "no cluster is running in");
     ended(&cluster.run("compact").await, 3, "all replicas are stopped or paused");
     ended(&cluster.run("replace catalog").await, 2, "only a replica can be replaced");
+    ended(&cluster.run("replace 9").await, 2, "unknown replica 9");
+    fs::write(cluster.path("bootstrapped"), "").unwrap();
+    ended(&cluster.run("replace 1").await, 3, "there is no leader");
 }
 
 #[tokio::test]
@@ -111,12 +119,85 @@ async fn the_configuration_of_other_machines_controls_nothing_here() {
 }
 
 #[tokio::test]
-async fn secure_does_not_replace_the_tokens_of_the_configuration() {
+async fn secure_does_not_replace_the_credentials_of_the_configuration() {
     let cluster = Stopped::new().await;
     let config = fs::read_to_string(&cluster.config).unwrap();
-    fs::write(&cluster.config, config + "[auth]\ntokens = \"tokens.toml\"\n").unwrap();
-    ended(&cluster.run("start --secure").await, 1, "has [tls] or [auth], but a cluster with --secure uses");
-    assert!(!cluster.path("cluster-credentials").exists());
+    for own in ["[auth]\ntokens = 'tokens.toml'\n", "[tls]\nca = 'ca.pem'\ncertificate = 'own.pem'\nkey = 'own.key'\n"]
+    {
+        fs::write(&cluster.config, format!("{config}{own}")).unwrap();
+        ended(&cluster.run("start --secure").await, 1, "has [tls] or [auth], but a cluster with --secure uses");
+        assert!(!cluster.path("cluster-credentials").exists());
+    }
+    assert!(cluster.log().exists(), "the refused start has deleted what it had not created");
+}
+
+#[tokio::test]
+async fn a_secure_cluster_keeps_its_ca_and_its_token_until_a_reset() {
+    let cluster = Stopped::new().await;
+    let read = |file: &str| fs::read(cluster.path("cluster-credentials").join(file)).ok();
+    // Without the servers beside it, a start ends after its preparations.
+    fs::hard_link(env!("CARGO_BIN_EXE_bazaar"), cluster.path("bazaar")).unwrap();
+    let start = async |line| {
+        let output = in_time(Command::new(cluster.path("bazaar")).args(cluster.arguments(line)).output()).await;
+        ended(&output.unwrap(), 1, "not found; install all bazaar binaries");
+    };
+    // What an interrupted start has left.
+    fs::create_dir(cluster.path("cluster-credentials.new")).unwrap();
+    fs::write(cluster.path("cluster-credentials.new/client.token"), "").unwrap();
+    start("start --secure").await;
+    for name in ["cluster-credentials", "cluster-credentials/client.token", "cluster-credentials/env"] {
+        assert_eq!(fs::metadata(cluster.path(name)).unwrap().permissions().mode() & 0o077, 0, "{name}");
+    }
+    let lasting = || ["ca.pem", "client.token", "tokens.toml"].map(|file| read(file).unwrap());
+    let (first, certificate) = (lasting(), read("catalog.pem"));
+
+    // A command for one process issues certificates only if one is missing.
+    let replace = async || ended(&cluster.run("replace 1").await, 1, "has no cluster yet; start it first");
+    replace().await;
+    assert_eq!(read("catalog.pem"), certificate);
+    start("start").await;
+    assert_ne!(read("catalog.pem"), certificate);
+    fs::remove_file(cluster.path("cluster-credentials/replica-1.pem")).unwrap();
+    replace().await;
+    assert!(read("replica-1.pem").is_some() && lasting() == first);
+
+    let output = cluster.run("reset --yes").await;
+    ended(&output, 0, "run: unset BAZAAR_CA BAZAAR_CERTIFICATE BAZAAR_CERTIFICATE_KEY BAZAAR_TOKEN\n");
+    assert!(text(&output.stdout).ends_with(" --secure\n") && !cluster.path("cluster-credentials").exists());
+}
+
+#[tokio::test]
+async fn a_reset_deletes_data_that_no_start_has_used_and_creates_no_directory() {
+    let cluster = Stopped::new().await;
+    fs::remove_dir_all(cluster.path("run")).unwrap();
+    let output = cluster.run("reset").await;
+    assert!(text(&output.stdout).ends_with("; there is no data to delete\n"), "{output:?}");
+    assert!(!cluster.path("run").exists());
+
+    fs::create_dir(cluster.path("replica-1")).unwrap();
+    fs::write(cluster.path("replica-1/BAZAAR"), "").unwrap();
+    ended(&cluster.run("reset").await, 2, "confirm it with --yes");
+    let output = cluster.run("reset --yes").await;
+    assert!(output.status.success() && !cluster.path("replica-1").exists(), "{output:?}");
+    assert!(!text(&output.stdout).contains("--secure") && !text(&output.stderr).contains("unset"), "{output:?}");
+}
+
+#[tokio::test]
+async fn a_stop_says_once_that_it_waits_for_another_command() {
+    let cluster = Stopped::new().await;
+    let lock = File::open(cluster.path("run/lock")).unwrap();
+    lock.lock().unwrap();
+    let mut stop = command(&cluster.fake, &cluster.arguments("stop"));
+    let mut child = stop.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(child.stderr.take().unwrap()).lines();
+    assert!(in_time(lines.next_line()).await.unwrap().unwrap().starts_with("waiting for another command"));
+    // A command that needs no lock works meanwhile.
+    ended(&cluster.run("kill 9").await, 2, "unknown replica 9");
+    lock.unlock().unwrap();
+    while let Some(line) = in_time(lines.next_line()).await.unwrap() {
+        assert!(!line.contains("another command"), "{line}");
+    }
+    assert!(in_time(child.wait()).await.unwrap().success());
 }
 
 #[tokio::test]

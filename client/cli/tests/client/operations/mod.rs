@@ -4,6 +4,7 @@ mod backup;
 mod certs;
 mod check;
 mod deploy;
+mod local;
 mod log;
 mod members;
 mod offline;

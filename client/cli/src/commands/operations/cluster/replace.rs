@@ -140,6 +140,23 @@ mod tests {
     }
 
     #[test]
+    fn a_directory_that_cannot_be_moved_is_not_taken_for_a_lost_one() {
+        let root = tempfile::tempdir().unwrap();
+        let path = |name: &str| root.path().join(name);
+        std::os::unix::fs::symlink("loop", path("loop")).unwrap();
+        assert!(DirectoryMove::prepare(&path("loop")).unwrap_err().to_string().starts_with("cannot read"));
+        // With its suffix, the name is too long for a file.
+        let long = path(&"r".repeat(250));
+        fs::create_dir(&long).unwrap();
+        assert!(DirectoryMove::prepare(&long).unwrap_err().to_string().starts_with("cannot create"));
+
+        fs::create_dir(path("replica-3")).unwrap();
+        let prepared = DirectoryMove::prepare(&path("replica-3")).unwrap().unwrap();
+        fs::write(path("replica-3.replaced-1/in the way"), "").unwrap();
+        assert!(prepared.run().unwrap_err().to_string().starts_with("cannot move"));
+    }
+
+    #[test]
     fn a_mount_point_is_rejected_before_anything_changes() {
         let error = DirectoryMove::prepare(Path::new("/dev")).unwrap_err().to_string();
         assert!(error.contains("mount point"), "{error}");

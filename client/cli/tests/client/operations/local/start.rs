@@ -1,0 +1,168 @@
+//! `bazaar cluster start`.
+
+use std::fs;
+
+use bazaar_protocol::ErrorKind;
+use bazaar_runtime::security::tls::http_client;
+use serde_json::{Value, json};
+use tokio::net::TcpSocket;
+
+use super::{ALL, Local};
+use crate::{
+    operations::scripted::printed,
+    support::{ended, text},
+};
+
+#[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "reads the environment of a shell")]
+async fn a_start_waits_until_the_cluster_trades_and_says_where_to_find_it() {
+    let local = Local::with(&ALL).await;
+    let frontend = &local.scripted.frontend;
+    frontend.reply("GET /ui/page.css", [Ok(Value::Null)]);
+    // The frontend is ready, and then an election interrupts the trades.
+    frontend.reply("GET /readyz", [Ok(Value::Null), Err(ErrorKind::NoLeader), Ok(Value::Null)]);
+    let output = local.run("cluster start").await;
+    let expected = format!(
+        "all processes are already running; nothing changed\n\
+         the cluster is ready, replica 1 leads\n  \
+           frontend:      http://{public}\n  \
+           dashboard:     http://{public}/ui#token={token}\n  \
+           Raft state:    http://{admin}/admin/raft\n  \
+           data and logs: {data}\n",
+        public = local.config.frontend.public,
+        token = fs::read_to_string(local.data.join("playground-token")).unwrap(),
+        admin = local.config.replicas[0].admin,
+        data = local.data.display(),
+    );
+    assert_eq!((output.status.code(), text(&output.stdout)), (Some(0), expected), "{output:?}");
+    assert!(!text(&output.stderr).contains("has changed"), "{output:?}");
+
+    frontend.reply("GET /ui/page.css", [Err(ErrorKind::NotFound)]);
+    let stocks = (10..21).map(|number| format!("[[stock]]\nname = 'New{number}'\nprice = 1\nquantity = 1\n"));
+    fs::write(local.scripted.path("stocks.toml"), String::from_iter(stocks)).unwrap();
+    let output = local.run("cluster start").await;
+    printed(&output, 0, "some stocks in the stocks file are not listed");
+    let stdout = text(&output.stdout);
+    assert!(!stdout.contains("dashboard") && stdout.matches("bazaar stocks add New").count() == 10, "{stdout}");
+}
+
+#[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "reads the environment of a shell")]
+async fn a_frontend_that_other_machines_can_reach_gets_no_token_in_its_url() {
+    let mut local = Local::with(&ALL[..4]).await;
+    let (port, admin) = (local.config.frontend.public.port(), local.config.frontend.admin);
+    local.listens("frontend", &format!("public 0.0.0.0:{port}\nadmin {admin}"));
+    local.start(local.label("frontend")).await;
+    local.scripted.frontend.reply("GET /ui/page.css", [Ok(Value::Null)]);
+    printed(&local.run("cluster start").await, 0, &format!("dashboard:     http://127.0.0.1:{port}/ui\n"));
+}
+
+#[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "reads the environment of a shell")]
+async fn a_start_names_a_paused_process_once_and_fails_without_a_majority() {
+    let local = Local::with(&ALL).await;
+    // The leader's events show that a pause has caused no election.
+    local.scripted.replica(1).reply("GET /admin/events", [Ok(json!([]))]);
+    printed(&local.run("cluster pause 2").await, 0, "paused replica-2");
+    let output = local.run("cluster start").await;
+    printed(&output, 0, "\nreplica-2 is paused; resume it with: ");
+    assert!(text(&output.stdout).starts_with("the cluster is ready"), "{output:?}");
+
+    printed(&local.run("cluster pause 3").await, 0, "no majority is left: 1 of 3 replicas, but 2 are needed");
+    for line in ["cluster start", "cluster status"] {
+        let output = local.run(line).await;
+        ended(&output, 3, "the cluster accepts no trades; ");
+        assert_eq!(text(&output.stderr).matches("replica-3 is paused").count(), 1, "{output:?}");
+    }
+}
+
+#[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "reads the environment of a shell")]
+async fn a_start_counts_a_running_frontend_that_no_start_has_recorded() {
+    let mut local = Local::with(&ALL).await;
+    let fake = &local.scripted.fake;
+    local.listens("frontend-2", &format!("public {}\nadmin {}", fake.another().await, fake.another().await));
+    local.start(local.label("frontend-2")).await;
+    printed(&local.run("cluster start").await, 0, "nothing changed");
+    assert_eq!(fs::read_to_string(local.data.join("frontends")).unwrap(), "2\n");
+}
+
+#[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "reads the environment of a shell")]
+async fn a_process_that_cannot_be_launched_is_reported_and_the_others_keep_running() {
+    let mut local = Local::with(&ALL).await;
+    // These ports refuse connections and pass for free, but no other test gets them.
+    let sockets = [(); 2].map(|()| {
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.set_reuseaddr(true).unwrap();
+        socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        socket
+    });
+    let [public, admin] = sockets.each_ref().map(|socket| socket.local_addr().unwrap());
+    local.listens("frontend-2", &format!("public {public}\nadmin {admin}"));
+    fs::create_dir(local.data.join("log/frontend-2.log")).unwrap();
+    local.scripted.replica(3).reply("GET /readyz", [Err(ErrorKind::NoLeader), Ok(Value::Null)]);
+    let output = local.run("cluster start --frontends 2").await;
+    ended(&output, 0, "cannot write the log");
+    let stderr = text(&output.stderr);
+    assert!(!stderr.contains("did not start") && !stderr.contains("is not ready"), "{stderr}");
+    let probe = http_client().build().unwrap().get(format!("http://{}/readyz", local.scripted.replica(3).address()));
+    assert!(probe.send().await.unwrap().status().is_success(), "it has not waited for the others");
+    assert_eq!(local.alive(), [true; 5]);
+}
+
+#[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "reads the environment of a shell")]
+async fn a_start_refuses_to_mix_processes_with_and_without_tls() {
+    let mut local = Local::with(&ALL[..4]).await;
+    let mut label = local.label("frontend");
+    let tls = "[tls]\nca = 'certs/ca.pem'\ncertificate = 'certs/{process}.pem'\nkey = 'certs/{process}.key'\n";
+    let with_tls = format!("{}{tls}", label["config_text"].as_str().unwrap());
+    label["config_text"] = json!(with_tls);
+    local.start(label).await;
+    let refused = "[tls] was added or removed; restart all processes with: ";
+    ended(&local.run("cluster start").await, 1, refused);
+
+    local.children.pop().unwrap().kill().await.unwrap();
+    ended(&local.run("certs init --dir certs").await, 0, "");
+    fs::write(local.scripted.path("cluster.toml"), with_tls).unwrap();
+    ended(&local.run("cluster start").await, 1, refused);
+    assert_eq!(local.alive(), [true; 4]);
+}
+
+#[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "reads the environment of a shell")]
+async fn a_start_renews_the_certificates_of_a_secure_cluster_only_if_it_has_something_to_start() {
+    let mut local = Local::with(&[]).await;
+    // So each start ends after its preparations.
+    local.listens("catalog", "");
+    let refused = "is from a different release";
+    ended(&local.run("cluster start --secure").await, 1, refused);
+    let file = local.data.join("cluster-credentials/catalog.pem");
+    let mut earlier = fs::read(&file).unwrap();
+    for (names, renews) in [(&ALL[..1], true), (&ALL[1..], false)] {
+        for name in names {
+            local.start(local.label(name)).await;
+        }
+        ended(&local.run("cluster start --secure").await, 1, refused);
+        let now = fs::read(&file).unwrap();
+        assert_eq!(now != earlier, renews);
+        earlier = now;
+    }
+}
+
+#[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "reads the environment of a shell")]
+async fn only_the_first_start_takes_a_lone_note_of_corruption_for_a_stray_one() {
+    let local = Local::with(&[]).await;
+    // So each start ends after its preparations.
+    local.listens("catalog", "");
+    let note = local.data.join("replica-2/CORRUPT");
+    fs::create_dir(local.data.join("replica-2")).unwrap();
+    fs::write(&note, "").unwrap();
+    ended(&local.run("cluster start").await, 1, "is from a different release");
+    assert!(note.exists());
+    fs::remove_file(local.data.join("bootstrapped")).unwrap();
+    ended(&local.run("cluster start").await, 1, "is from a different release");
+    assert!(!note.exists());
+}

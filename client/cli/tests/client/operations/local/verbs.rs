@@ -1,0 +1,188 @@
+//! The subcommands of `bazaar cluster` that act on running processes.
+
+use std::{fs, process::Stdio, time::SystemTime};
+
+use bazaar_protocol::{
+    ErrorKind,
+    api::{Health, Role},
+    status::events::{CaughtUp, EventDetails},
+};
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::{Value, json};
+use tokio::io::{AsyncBufReadExt, BufReader};
+
+use super::{ALL, Local};
+use crate::{
+    operations::scripted::{CLUSTER, members, printed},
+    support::{ended, in_time, text},
+};
+
+/// Gives replica 2 some data, and lets the leader agree that it stops.
+fn allow_replacement(local: &Local) {
+    fs::create_dir(local.data.join("replica-2")).unwrap();
+    fs::write(local.data.join("replica-2/BAZAAR"), "").unwrap();
+    let all = members([1, 2, 3].map(|id| local.scripted.voter(id)));
+    local.scripted.replica(1).reply("POST /admin/members", [Ok(all)]);
+}
+
+/// The steps of membership changes that the leader was asked for.
+fn changes(local: &Local) -> Vec<Value> {
+    local.scripted.replica(1).posted("/admin/members").iter().map(|change| change["action"].clone()).collect()
+}
+
+#[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "reads the environment of a shell")]
+async fn a_replica_that_could_not_come_back_is_not_stopped() {
+    let mut local = Local::with(&["replica-1"]).await;
+    allow_replacement(&local);
+    // It was started before the configuration gave it a port that is in use.
+    let mut label = local.label("replica-2");
+    label["listeners"].as_array_mut().unwrap().pop();
+    local.start(label).await;
+    for line in ["cluster restart 2", "cluster replace 2"] {
+        ended(&local.run(line).await, 1, "is already in use, but replica-2 needs it for its peers listener");
+    }
+
+    local.listens("replica-9", "");
+    local.start(local.label("replica-9")).await;
+    ended(&local.run("cluster restart 9").await, 2, "unknown replica 9");
+
+    let mut label = local.label("catalog");
+    let peers = local.config.replicas[0].peers.to_string();
+    let old = local.scripted.fake.address.to_string();
+    label["config_text"] = label["config_text"].as_str().unwrap().replace(&peers, &old).into();
+    local.start(label).await;
+    ended(&local.run("cluster restart 1").await, 1, &format!("has moved to {peers}, but catalog still uses {old}"));
+
+    fs::remove_file(local.data.join("run/catalog.pid")).unwrap();
+    ended(&local.run("cluster restart 1").await, 1, "was deleted or moved, but its processes are still running");
+    fs::remove_dir_all(local.data.join("run")).unwrap();
+    ended(&local.run("cluster kill 1").await, 1, "was deleted or moved, but its processes are still running");
+    assert_eq!(local.alive(), [true; 4]);
+    assert!(local.data.join("replica-2/BAZAAR").exists());
+}
+
+#[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "reads the environment of a shell")]
+async fn a_replica_that_was_started_by_hand_keeps_its_data() {
+    let mut local = Local::with(&["replica-1"]).await;
+    allow_replacement(&local);
+    ended(&local.run("cluster replace 2").await, 1, "but 'bazaar cluster' did not start it");
+    ended(&local.run("cluster reset --yes").await, 1, "nothing was stopped or deleted: replica-2 is running (pid ");
+    assert!(local.alive() == [true] && local.data.join("replica-2/BAZAAR").exists());
+}
+
+#[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "reads the environment of a shell")]
+async fn what_responds_at_the_addresses_of_a_stopped_cluster_is_its_own_only_if_it_is_a_waiting_frontend() {
+    let local = Local::with(&[]).await;
+    local.scripted.catalog.reply("GET /readyz", [Err(ErrorKind::NoLeader)]);
+    printed(&local.run("cluster stop").await, 0, "no cluster is running in ");
+    local.scripted.frontend.reply("GET /readyz", [Err(ErrorKind::NoLeader)]);
+    ended(&local.run("cluster stop").await, 1, "has started (0); frontend is running (pid ");
+}
+
+#[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "reads the environment of a shell")]
+async fn a_replacement_ends_if_its_replica_exits_and_continues_once_that_is_empty() {
+    let mut local = Local::with(&ALL).await;
+    allow_replacement(&local);
+    let mut replacing = local.command("cluster replace 2").stderr(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(replacing.stderr.take().unwrap()).lines();
+    let mut says = async |start| while !in_time(lines.next_line()).await.unwrap().expect(start).starts_with(start) {};
+    says("moved the old data of replica-2 to ").await;
+    assert_eq!(local.alive(), [true, false, true, true, true]);
+    let pid = fs::read_to_string(local.data.join("run/replica-2.pid")).unwrap();
+    kill_process(Pid::from_raw(pid.trim().parse().unwrap()).unwrap(), Signal::KILL).unwrap();
+    says("error: replica-2 did not start").await;
+    assert_eq!(in_time(replacing.wait()).await.unwrap().code(), Some(1));
+    assert_eq!(changes(&local), ["check_stop"]);
+
+    local.start(local.label("replica-2")).await;
+    local.scripted.wipe(2);
+    local.scripted.replica(1).reply("POST /admin/members", [Err(ErrorKind::MembershipConflict)]);
+    ended(&local.run("cluster replace 2").await, 5, "membership_conflict");
+    assert_eq!(changes(&local), ["check_stop", "add"]);
+    assert!(local.alive()[5] && !local.data.join("replica-2.replaced-2").exists());
+}
+
+#[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "reads the environment of a shell")]
+async fn compacting_skips_replicas_without_a_log_and_reports_the_successes_beside_a_failure() {
+    let local = Local::with(&["catalog"]).await;
+    let [first, second, third] = &local.scripted.replicas;
+    first.reply("POST /admin/snapshot", [Ok(json!({"started": true, "purged": 17}))]);
+    local.scripted.wipe(2);
+    third.set_down(true);
+    let lines = "replica-1 replaced its log up to entry 17 with a snapshot\nreplica-2 has no log; nothing changed\n";
+    let output = local.run("cluster compact").await;
+    assert_eq!((output.status.code(), text(&output.stdout).as_str()), (Some(0), lines));
+    assert!(!text(&output.stderr).contains("replica-1"), "{output:?}");
+
+    third.set_down(false);
+    third.reply("POST /admin/snapshot", [Err(ErrorKind::Forbidden)]);
+    ended(&local.run("cluster compact").await, 5, &format!("{lines}error: replica-3: not permitted"));
+    assert!(second.posted("/admin/snapshot").is_empty());
+
+    first.reply("POST /admin/snapshot", [Err(ErrorKind::NoLeader)]);
+    third.set_down(true);
+    ended(&local.run("cluster compact").await, 3, "start replica-3 with: ");
+}
+
+#[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "reads the environment of a shell")]
+async fn killing_the_last_process_asks_nobody_about_an_election() {
+    let local = Local::with(&["replica-1"]).await;
+    let expected = format!("killed replica-1 (pid {})\n", local.children[0].id().unwrap());
+    assert_eq!(text(&local.run("cluster kill 1").await.stdout), expected);
+}
+
+#[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "reads the environment of a shell")]
+async fn healing_lists_the_catch_ups_of_all_replicas_in_the_order_of_time() {
+    let local = Local::with(&ALL).await;
+    // Only events after the start of the command count.
+    let later = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs() * 1_000 + 3_600_000;
+    for (id, at) in [(2, later + 10), (3, later)] {
+        let health = Health { cluster_id: CLUSTER.parse().ok(), ..Health::new(id, Role::Follower) };
+        let isolated = json!(Health { isolated: true, ..health.clone() });
+        let replica = local.scripted.replica(id as usize);
+        replica.reply("GET /health", [isolated.clone(), isolated, json!(health)].map(Ok));
+        let event =
+            |details: EventDetails| json!({"unix_ms": at, "term": 5, "kind": "", "what": "", "details": details});
+        let result = CaughtUp { leader: 1, by_snapshot: false, entries: 0, index: 0, took_ms: 0 };
+        let events = [EventDetails::Healed, EventDetails::CaughtUp { result }].map(event);
+        replica.reply("GET /admin/events", [Ok(json!(events))]);
+    }
+    let output = local.run("cluster heal").await;
+    printed(&output, 0, "reconnected replica-2\nreconnected replica-3\n");
+    let stdout = text(&output.stdout);
+    let [second, third] = [2, 3].map(|id| stdout.find(&format!("replica {id} was already up to date")));
+    assert!(third.is_some() && third < second, "{stdout}");
+}
+
+#[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "reads the environment of a shell")]
+async fn the_hints_of_the_status_name_the_data_directory_unless_it_is_the_default() {
+    for is_default in [true, false] {
+        let mut local = Local::with(&[]).await;
+        if !is_default {
+            let other = local.data.with_file_name("other");
+            fs::rename(&local.data, &other).unwrap();
+            local.data = other;
+        }
+        local.start(local.label("replica-1")).await;
+        local.scripted.replica(3).set_down(true);
+        let output = local.run("status").await;
+        printed(&output, 0, "start replica-3 with: ");
+        assert_eq!(text(&output.stdout).contains(&format!("--data {}", local.data.display())), !is_default);
+    }
+}
+
+#[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "reads the environment of a shell")]
+async fn a_cluster_without_tls_ignores_the_credentials_of_another_in_the_shell() {
+    let local = Local::with(&ALL).await;
+    let output = in_time(local.command("cluster status").env("BAZAAR_CA", "other.pem").output()).await.unwrap();
+    printed(&output, 0, "replica 1 leads");
+}
