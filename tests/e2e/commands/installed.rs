@@ -57,7 +57,8 @@ fn the_defaults_replace_no_file_and_a_refused_start_leaves_none() -> Result<()> 
         [ -z "$(ls -A)" ]
 
         mkdir config; printf '[[stock]]\nname = "Mug"\nprice = 8\nquantity = 5\n' >config/stocks.toml
-        bazaar cluster start; bazaar buy Mug 1
+        bazaar cluster start 2>&1 | tee ~/said; bazaar buy Mug 1
+        [ "$(grep '^created' ~/said)" = 'created config/cluster.toml with the defaults' ]
         cd ../other
         refused 'is already in use' bazaar cluster start
         refused 'is already in use' bazaar cluster start --secure
