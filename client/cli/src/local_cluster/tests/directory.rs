@@ -209,3 +209,12 @@ async fn processes_stop_in_the_reverse_order_of_their_start_and_the_leader_last(
     let order = ["frontend", "catalog", "replica-3", "replica-1", "replica-2"];
     assert_eq!(stage.signals(), order.map(|name| format!("{name} stopped")));
 }
+
+#[tokio::test]
+async fn a_file_in_place_of_the_directory_is_no_cluster() {
+    let (_root, outer) = with_files(&["file"]);
+    let directory = ClusterDirectory::at(&outer.path.join("file"));
+    assert!(!directory.exists().unwrap());
+    let error = directory.make_and_lock().await.unwrap_err().to_string();
+    assert_eq!(error, format!("cannot create data directory {}", directory.path.display()));
+}

@@ -24,7 +24,7 @@ use crate::support::in_time;
 
 const ALL: [&str; 5] = ["replica-1", "replica-2", "replica-3", "catalog", "frontend"];
 
-/// Each server binary. It finds its listeners in a file, and ends with the test's directory at the latest.
+/// Each server binary. It reads its listeners from a file, logs its arguments, and ends with the test.
 const SERVER: &str = r#"#!/bin/sh
 case $1$2 in
   --id*) name=replica-$2 ;;
@@ -33,6 +33,7 @@ case $1$2 in
   *) name=catalog ;;
 esac
 case $* in *--check) exec cat $name.listeners ;; esac
+echo "$*"
 while [ -e cluster.toml ]; do sleep 1; done
 "#;
 

@@ -1,4 +1,4 @@
-//! `bazaar cluster start`.
+//! `bazaar cluster start`, and `bazaar cluster restart` for all processes.
 
 use std::fs;
 
@@ -10,7 +10,7 @@ use tokio::net::TcpSocket;
 use super::{ALL, Local};
 use crate::{
     operations::scripted::printed,
-    support::{ended, text},
+    support::{ended, text, until},
 };
 
 #[tokio::test]
@@ -101,7 +101,10 @@ async fn a_process_that_cannot_be_launched_is_reported_and_the_others_keep_runni
     let [public, admin] = sockets.each_ref().map(|socket| socket.local_addr().unwrap());
     local.listens("frontend-2", &format!("public {public}\nadmin {admin}"));
     fs::create_dir(local.data.join("log/frontend-2.log")).unwrap();
-    local.scripted.replica(3).reply("GET /readyz", [Err(ErrorKind::NoLeader), Ok(Value::Null)]);
+    local
+        .scripted
+        .replica(3)
+        .reply("GET /readyz", [Err(ErrorKind::NoLeader), Err(ErrorKind::NoLeader), Ok(Value::Null)]);
     let output = local.run("cluster start --frontends 2").await;
     ended(&output, 0, "cannot write the log");
     let stderr = text(&output.stderr);
@@ -165,4 +168,25 @@ async fn only_the_first_start_takes_a_lone_note_of_corruption_for_a_stray_one() 
     fs::remove_file(local.data.join("bootstrapped")).unwrap();
     ended(&local.run("cluster start").await, 1, "is from a different release");
     assert!(!note.exists());
+}
+
+#[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "reads the environment of a shell")]
+async fn a_restart_replaces_every_process_and_appends_to_its_log() {
+    let mut local = Local::with(&ALL).await;
+    fs::write(local.data.join("log/catalog.log"), "earlier\n").unwrap();
+    let output = local.run("cluster restart").await;
+    assert!(output.status.success() && text(&output.stdout).starts_with("the cluster is ready"), "{output:?}");
+    assert_eq!(local.alive(), [false; 5]);
+    let (config, data) = (local.data.with_file_name("cluster.toml"), local.data.display());
+    let config = config.display();
+    for (name, expected) in [
+        ("replica-2", format!("--id 2 --config {config} --data {data}/replica-2 --allow-isolation\n")),
+        ("catalog", format!("earlier\n--config {config} --data {data}/catalog\n")),
+    ] {
+        let log = || fs::read_to_string(local.data.join(format!("log/{name}.log"))).unwrap();
+        until(|| log().contains("--config")).await;
+        assert_eq!(log(), expected);
+    }
+    printed(&local.run("cluster stop").await, 0, "stopped\n");
 }

@@ -70,12 +70,24 @@ async fn a_replica_that_was_started_by_hand_keeps_its_data() {
     ended(&local.run("cluster replace 2").await, 1, "but 'bazaar cluster' did not start it");
     ended(&local.run("cluster reset --yes").await, 1, "nothing was stopped or deleted: replica-2 is running (pid ");
     assert!(local.alive() == [true] && local.data.join("replica-2/BAZAAR").exists());
+    // Another program has its port.
+    local.scripted.replica(2).set_down(true);
+    printed(&local.run("cluster stop 2").await, 0, "replica-2 is not running; nothing changed");
+    // Another local cluster has its port.
+    let mut label = local.label("replica-3");
+    (label["data"], label["data_inode"]) = (json!(local.data.with_file_name("other")), json!(0));
+    local.start(label).await;
+    printed(&local.run("cluster stop 3").await, 0, "replica-3 is not running; nothing changed");
+    assert_eq!(local.alive(), [true; 2]);
 }
 
 #[tokio::test]
 #[cfg_attr(not(target_os = "linux"), ignore = "reads the environment of a shell")]
 async fn what_responds_at_the_addresses_of_a_stopped_cluster_is_its_own_only_if_it_is_a_waiting_frontend() {
     let local = Local::with(&[]).await;
+    // Only the admin listener is asked, because the public one may have a certificate from another CA.
+    local
+        .listens("frontend", &format!("public {}\nadmin {}", local.scripted.fake.address, local.config.frontend.admin));
     local.scripted.catalog.reply("GET /readyz", [Err(ErrorKind::NoLeader)]);
     printed(&local.run("cluster stop").await, 0, "no cluster is running in ");
     local.scripted.frontend.reply("GET /readyz", [Err(ErrorKind::NoLeader)]);
