@@ -169,3 +169,73 @@ fn since_absence(events: &[RaftEvent]) -> &[RaftEvent] {
     let lost = || open.iter().position(|event| event.details == EventDetails::QuorumLost);
     &open[open.iter().rposition(RaftEvent::is_return).or_else(lost).unwrap_or(open.len())..]
 }
+
+#[cfg(test)]
+mod tests {
+    use EventDetails::{Elected, Healed, QuorumLost, SnapshotInstalled, Truncated};
+
+    use super::*;
+    use crate::node::tests::{Cluster, LEADER, in_time, scenes::run_until};
+
+    #[test]
+    fn a_catch_up_starts_at_the_last_return_or_else_at_the_first_loss_of_the_quorum() {
+        let result = CaughtUp { leader: 1, by_snapshot: false, entries: 0, index: 0, took_ms: 0 };
+        let done = EventDetails::CaughtUp { result };
+        for (events, open) in [
+            (vec![Healed, Elected, Healed, QuorumLost], 2),
+            (vec![Healed, done.clone(), Elected], 0),
+            (vec![Healed, done, Elected, QuorumLost, Elected, QuorumLost], 3),
+        ] {
+            let events = Vec::from_iter(events.into_iter().map(|details| RaftEvent::new(0, 1, details)));
+            assert_eq!(since_absence(&events).len(), open, "{events:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_catch_up_counts_the_entries_that_a_follower_has_replayed_and_is_recorded_once() {
+        let cluster = Cluster::start(0).await;
+        let directory = tempfile::tempdir().unwrap();
+        let absences = Absences {
+            node: cluster.node.clone(),
+            condition: cluster.replica.condition.clone(),
+            events: Arc::new(Events::open(directory.path())),
+            absent_after: watch::Sender::default(),
+        };
+        let observed = async |log_end| {
+            let CaughtUp { leader, by_snapshot, entries, index, .. } = in_time(absences.observe(log_end)).await;
+            assert_eq!(index, cluster.state.applied_index());
+            (leader, by_snapshot, entries)
+        };
+        absences.note(Healed);
+        let returned_at = cluster.state.applied_index();
+        assert_eq!(observed(0).await, (LEADER, false, 0), "a leader replays nothing");
+
+        let _leader = cluster.follow_idle_leader().await;
+        let last = cluster.state.applied_index();
+        absences.note(QuorumLost);
+        assert_eq!(*absences.absent_after.borrow(), returned_at, "it is still the same absence");
+        for (event, by_snapshot, entries) in [
+            (Truncated { first: last, last }, false, 2),
+            (Truncated { first: last - 2, last }, false, 3),
+            (SnapshotInstalled { from: 1, index: last - 1, bytes: 0 }, true, 1),
+        ] {
+            absences.events.note(1, event);
+            assert_eq!(observed(last - 2).await, (1, by_snapshot, entries));
+        }
+
+        absences.note(Healed);
+        let results = || {
+            Vec::from_iter(absences.events.all().into_iter().filter_map(|event| match event.details {
+                EventDetails::CaughtUp { result } => Some((result.by_snapshot, result.entries)),
+                _ => None,
+            }))
+        };
+        let mut recording = std::pin::pin!(absences.record());
+        run_until(recording.as_mut(), "the catch-up is recorded", || !results().is_empty()).await;
+        tokio::select! {
+            () = recording => panic!("the job has ended"),
+            _ = async { (observed(last).await, observed(last).await) } => {}
+        }
+        assert_eq!(results(), [(false, 0)]);
+    }
+}

@@ -146,7 +146,20 @@ fn is_replaced(id: RaftId, own: &StoredMembership, committed: &StoredMembership,
 
 #[cfg(test)]
 mod tests {
+    use bazaar_protocol::config::ClusterConfig;
+    use openraft::Membership;
+
     use super::*;
+    use crate::{
+        node::tests::{Cluster, buy, scenes::run_until},
+        raft::{log_store::test_entries::log_id, types::Member},
+    };
+
+    /// A second instance of the job, with its own results.
+    fn check_of(cluster: &Cluster) -> DivergenceCheck {
+        let (view, log) = (cluster.replica.view.clone(), cluster.replica.log.clone());
+        DivergenceCheck { view, state: cluster.state.clone(), log, comparisons: Arc::default() }
+    }
 
     #[test]
     fn a_replica_stops_only_if_it_contradicts_a_majority() {
@@ -155,5 +168,76 @@ mod tests {
         {
             assert_eq!(is_outvoted(differing, voters), stops, "{differing} of {voters}");
         }
+    }
+
+    #[test]
+    fn a_replica_is_replaced_only_by_a_later_incarnation_at_its_own_addresses() {
+        let old = RaftId::initial(2);
+        let new = RaftId { incarnation: 7, ..old };
+        let members = |index, members: &[(RaftId, &str)]| {
+            let member = |peers: &str| Member { peers: peers.into(), ..Member::default() };
+            let nodes = BTreeMap::from_iter(members.iter().map(|(id, peers)| (*id, member(peers))));
+            let membership = Membership::new(vec![nodes.keys().copied().collect()], nodes).unwrap();
+            StoredMembership::new(Some(log_id(1, index)), membership)
+        };
+        let own = members(5, &[(old, "a:1")]);
+        let config = ClusterConfig::parse("[[replica]]\nid = 2\npeers = 'a:11'\nservice = 'a:2'\nadmin = 'a:3'");
+        let ports = ConfiguredPorts::default();
+        ports.load(own.nodes(), &config.unwrap());
+        for (situation, committed, expected) in [
+            ("it is replaced", members(6, &[(new, "a:1")]), true),
+            ("at the port from the configuration", members(6, &[(new, "a:11")]), true),
+            ("on another machine", members(6, &[(new, "b:1")]), false),
+            ("another replica has its address", members(6, &[(RaftId::initial(3), "a:1")]), false),
+            ("it is still a member", members(6, &[(old, "a:1"), (new, "a:1")]), false),
+            ("the peer still knows its predecessor", members(4, &[(new, "a:1")]), false),
+        ] {
+            assert_eq!(is_replaced(old, &own, &committed, &ports), expected, "{situation}");
+        }
+        assert!(!is_replaced(new, &own, &members(6, &[(old, "a:1")]), &ports), "it has not replayed its addition yet");
+    }
+
+    #[tokio::test]
+    async fn a_summary_from_further_ahead_is_compared_later_and_a_result_stands_until_the_next() {
+        let cluster = Cluster::start(0).await;
+        let check = check_of(&cluster);
+        let peer = RaftId::initial(1);
+        let differs = async |summary| {
+            check.compare(peer, summary).await.unwrap();
+            check.comparisons.lock()[&peer].has_other_orders
+        };
+        let earlier = cluster.state.summary();
+        // The same orders as now, after this many further entries.
+        let after = |entries| {
+            let mut summary = cluster.state.summary();
+            summary.position.last_applied.as_mut().unwrap().index += entries;
+            summary
+        };
+        assert!(!differs(after(0)).await);
+        assert!(!differs(after(1)).await);
+        cluster.write(vec![buy(1)]).await;
+        assert!(differs(after(1)).await, "the kept summary lacks the order");
+        assert!(!differs(earlier).await);
+    }
+
+    #[tokio::test]
+    async fn exactly_the_other_voters_are_compared() {
+        let cluster = Cluster::with_successors().await;
+        let check = check_of(&cluster);
+        let comparisons = Arc::clone(&check.comparisons);
+        let since = Instant::now();
+        for id in [1, 7] {
+            comparisons
+                .lock()
+                .insert(RaftId::initial(id), Comparison { known_since: Some(since), ..Default::default() });
+        }
+        let is_known = || comparisons.lock().get(&RaftId::initial(2)).is_some_and(|it| it.known_since.is_some());
+        run_until(check.run(), "the second voter is known", is_known).await;
+        assert_eq!(comparisons.lock()[&RaftId::initial(1)].known_since, Some(since));
+
+        let check = DivergenceCheck { comparisons, ..check_of(&cluster) };
+        check.compare_with_voters().await;
+        assert_eq!(Vec::from_iter(check.comparisons.lock().keys().map(|id| id.replica)), [1, 2]);
+        assert_eq!(cluster.state.fault(), None, "followers that merely lag contradict nothing");
     }
 }

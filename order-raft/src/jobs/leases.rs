@@ -85,3 +85,27 @@ pub(super) fn shorten_leases(view: &ClusterView, gate: &Gate, term: u64, round_t
         _ => None,
     };
 }
+
+#[cfg(test)]
+mod tests {
+    use bazaar_protocol::config::LeaseConfig;
+
+    use super::*;
+    use crate::node::tests::Cluster;
+
+    #[tokio::test]
+    async fn a_short_lease_covers_three_renewals_and_two_round_trips_within_the_ttl() {
+        let cluster = Cluster::start(0).await;
+        let gate = &cluster.replica.gate;
+        let term = gate.term().unwrap();
+        let lease_ms = |renew_ms, round_trip_ms: Option<u64>| {
+            let view = cluster.view_with(|config| config.leases = LeaseConfig { renew_ms, ..LeaseConfig::default() });
+            shorten_leases(&view, gate, term, round_trip_ms.map(Duration::from_millis));
+            view.peers.short_lease.lock().map(|(_, lease)| lease.as_millis())
+        };
+        assert_eq!(lease_ms(100, Some(0)), None, "earlier leases may still be valid");
+        gate.earlier_leases_end(term, MonotonicTime::ZERO);
+        assert_eq!([None, Some(10), Some(200)].map(|time| lease_ms(100, time)), [None, Some(720), Some(1_000)]);
+        assert_eq!(lease_ms(300, Some(10)), Some(920));
+    }
+}

@@ -203,8 +203,11 @@ fn log_action(bytes: u64, bytes_max: u64, (first, last): (u64, u64), snapshot: O
 
 #[cfg(test)]
 mod tests {
-    use super::{Follower, LogAction, log_action};
-    use crate::raft::log_store::test_entries::log_id;
+    use super::*;
+    use crate::{
+        node::tests::{Cluster, wait_until},
+        raft::{fault::Fault, log_store::test_entries::log_id},
+    };
 
     #[test]
     fn entries_are_kept_only_for_a_follower_that_is_catching_up() {
@@ -229,5 +232,38 @@ mod tests {
         assert_eq!(log_action(101, 100, (10, 30), Some(19)), LogAction::Snapshot);
         assert_eq!(log_action(101, 100, (10, 30), Some(20)), LogAction::PurgeThrough(20));
         assert_eq!(log_action(101, 100, (10, 10), Some(10)), LogAction::PurgeThrough(10));
+    }
+
+    #[tokio::test]
+    async fn the_log_is_purged_up_to_the_kept_entries_unless_a_follower_or_a_repair_needs_more() {
+        let cluster = Cluster::with_successors().await;
+        let keeping = |entries| LogPurger {
+            view: cluster.view_with(|config| config.raft.log_kept_entries = entries),
+            ..cluster.replica.purger.clone()
+        };
+        let LogPurger { view, state, log } = &cluster.replica.purger;
+        cluster.write_entries(10).await;
+        let last = state.applied_index();
+        keeping(0).start_snapshot().await.unwrap();
+        wait_until("the snapshot is built", || view.raft_metrics().snapshot.is_some()).await;
+        cluster.wait_for_statuses().await;
+        let report = view.raft_metrics();
+        let mut with_lag = report.clone();
+        with_lag.replication.as_mut().unwrap().insert(RaftId::initial(1), None);
+
+        // Neither of these may purge, which would show in the first assertion below.
+        keeping(0).purge_log(&with_lag).await;
+        let fault = Fault::corrupt("a bit");
+        state.known_corruption().note(fault.clone());
+        keeping(0).purge_log(&report).await;
+        state.known_corruption().end(&fault);
+
+        let purged = || log.bounds().purged.map(|id| id.index);
+        keeping(5).purge_log(&report).await;
+        wait_until("the log is purged", || purged().is_some()).await;
+        assert_eq!(purged(), Some(last - 5));
+        view.peers.refusals.note(RaftId::initial(1), "no space");
+        keeping(3).purge_log(&with_lag).await;
+        wait_until("a follower that refuses snapshots is left behind", || purged() == Some(last - 3)).await;
     }
 }

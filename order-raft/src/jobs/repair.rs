@@ -189,7 +189,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        node::tests::{Cluster, in_time, wait_until},
+        node::tests::{Cluster, in_time, scenes::run_until, wait_until},
         replica::Replica,
     };
 
@@ -259,5 +259,24 @@ mod tests {
         std::fs::remove_file(&file).unwrap();
         std::fs::write(&file, "rows").unwrap();
         wait_until("both faults have ended", || !condition.is_corrupt()).await;
+    }
+
+    /// A flag that stayed set would block the repairs of all other replicas.
+    #[tokio::test]
+    async fn a_replica_stops_leaving_when_its_repair_is_deferred_or_no_longer_needed() {
+        let cluster = Cluster::start(0).await;
+        let [corrupt, recovered] = [(); 2].map(|()| Arc::new(Condition::new(Arc::clone(&cluster.state))));
+        corrupt.corruption_in(Part::Log).note(Fault::corrupt("a bit"));
+        recovered.is_leaving.store(true, Ordering::SeqCst);
+        recovered.repair_obstacle.note((), "an old obstacle");
+        let run =
+            |condition| RepairTrigger { condition: Arc::clone(condition), ..cluster.replica.repair_trigger() }.run();
+        let obstacles = || [&corrupt, &recovered].map(|condition| condition.repair_obstacle.get(&()));
+        let deferred = "the repair is deferred until the other replicas form a quorum without it";
+        let both = async {
+            tokio::join!(run(&corrupt), run(&recovered));
+        };
+        run_until(both, "only the present obstacle is shown", || obstacles() == [Some(deferred.into()), None]).await;
+        assert_eq!([corrupt, recovered].map(|condition| condition.is_leaving.load(Ordering::SeqCst)), [false, false]);
     }
 }

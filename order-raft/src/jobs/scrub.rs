@@ -115,9 +115,9 @@ async fn throttled<T: Send + 'static>(step: impl FnOnce() -> Result<T, Fault> + 
 mod tests {
     use super::*;
     use crate::{
-        node::tests::{Cluster, buy, in_time},
-        raft::fault::FaultKind,
-        state_machine::tests::add_rows_with_late_corruption,
+        node::tests::{Cluster, buy, in_time, scenes::run_until},
+        raft::{fault::FaultKind, log_store::test_entries::blank},
+        state_machine::tests::{add_rows_with_late_corruption, open_for_tasks},
     };
 
     #[tokio::test]
@@ -171,5 +171,32 @@ mod tests {
             corruption.kind == FaultKind::Corrupt && corruption.message.contains("checksum mismatch"),
             "{corruption}"
         );
+    }
+
+    #[tokio::test]
+    async fn the_first_scrub_starts_immediately_and_includes_the_last_entry() {
+        let (data, state) = open_for_tasks();
+        let log = LogStore::open(&data.join("raft"), |_| {}).unwrap();
+        log.write_entries([blank(1, 0)]).unwrap();
+        log.corrupt(0);
+        let condition = Arc::new(Condition::new(Arc::clone(&state)));
+        run_until(run(log, state, Arc::clone(&condition)), "the corruption is found", || condition.is_corrupt()).await;
+    }
+
+    #[tokio::test]
+    async fn an_error_that_says_nothing_about_the_data_is_no_corruption() {
+        let known = KnownCorruption::default();
+        let fault = Fault::new(FaultKind::Io, "too many open files");
+        assert_eq!(record(&known, async { Err(fault.clone()) }).await, Err(fault));
+        assert_eq!(known.get(), None);
+    }
+
+    #[tokio::test]
+    async fn even_a_quick_step_is_followed_by_a_pause() {
+        tokio::select! {
+            biased;
+            () = sleep(PAUSE_MIN / 2) => {}
+            _ = throttled(|| Ok(())) => panic!("the scrub did not pause"),
+        }
     }
 }

@@ -91,7 +91,7 @@ impl Followers {
 mod tests {
     use std::time::{Duration, Instant};
 
-    use super::{FollowerChange, Followers};
+    use super::{FollowerChange, Followers, SAMPLES_MAX};
     use crate::raft::types::RaftId;
 
     const SECOND: RaftId = RaftId { replica: 2, incarnation: 0 };
@@ -125,5 +125,31 @@ mod tests {
         assert_eq!(update(false, 9_000), (vec![], true));
         assert_eq!(update(true, 9_500), (vec![FollowerChange::Back(SECOND, Duration::from_millis(8_500))], false));
         assert_eq!(update(true, 9_600), (vec![], false));
+    }
+
+    #[test]
+    fn only_new_entries_push_out_the_oldest_samples() {
+        let start = Instant::now();
+        let at = |millis| start + Duration::from_millis(millis);
+        let count = SAMPLES_MAX as u64;
+        let mut followers = Followers::default();
+        for last in 1..=count {
+            followers.sample(last, at(last));
+            followers.sample(last, at(last));
+        }
+        assert_eq!(followers.lag_duration(None, at(count)), at(count) - at(1));
+        followers.sample(count + 1, at(count));
+        assert_eq!(followers.lag_duration(None, at(count)), at(count) - at(2));
+    }
+
+    #[test]
+    fn the_silence_of_a_removed_member_is_forgotten() {
+        let start = Instant::now();
+        let later = start + Duration::from_secs(1);
+        let mut followers = Followers::default();
+        followers.update_contacts(&[(SECOND, false)], start);
+        assert_eq!(followers.update_contacts(&[(SECOND, false)], later), [FollowerChange::Lost(SECOND)]);
+        followers.update_contacts(&[(RaftId::initial(3), true)], later);
+        assert!(!followers.is_silent(SECOND));
     }
 }

@@ -127,10 +127,17 @@ impl Frontends {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
 
     const SECOND: RaftId = RaftId { replica: 2, incarnation: 0 };
+
+    /// The record of a leader that would accept an offer now.
+    pub(crate) fn long_unreached() -> Frontends {
+        let frontends = Frontends::new();
+        frontends.state.lock().heard -= SILENCE_MAX;
+        frontends
+    }
 
     /// The time at which all frontends have been silent for this long. A transfer resets the timer.
     fn silent_for(frontends: &Frontends, seconds: u64) -> Instant {
@@ -178,5 +185,34 @@ mod tests {
         assert!(frontends.is_avoided(SECOND, again + AVOIDED_MIN));
         assert!(!frontends.is_avoided(SECOND, again + AVOIDED_MIN * 2));
         assert!(!frontends.is_avoided(RaftId { replica: 3, incarnation: 0 }, start));
+    }
+
+    #[test]
+    fn a_contact_another_leader_and_a_transfer_each_restart_the_wait() {
+        let transfer = |frontends: &Frontends| {
+            frontends.offered(SECOND);
+            assert_eq!(frontends.successor(Instant::now()), Some(SECOND));
+        };
+        for restart in [Frontends::heard, Frontends::reset, transfer] {
+            let frontends = long_unreached();
+            let before = Instant::now();
+            restart(&frontends);
+            frontends.offered(SECOND);
+            assert_eq!(frontends.successor(before + SILENCE_MIN / 2), None);
+        }
+    }
+
+    #[test]
+    fn the_wait_grows_to_a_minute_and_the_avoidance_to_a_day() {
+        let frontends = Frontends::new();
+        for seconds in [2, 4, 8, 16, 32, 60, 60] {
+            assert!(!accepts_offer_after(&frontends, seconds - 1) && accepts_offer_after(&frontends, seconds));
+        }
+        let mut now = Instant::now();
+        for minutes in [10, 20, 40, 80, 160, 320, 640, 1_280, 1_440, 1_440] {
+            frontends.note_unreachable(SECOND, now);
+            now += Duration::from_secs(60 * minutes);
+            assert!(frontends.is_avoided(SECOND, now - Duration::from_secs(1)) && !frontends.is_avoided(SECOND, now));
+        }
     }
 }

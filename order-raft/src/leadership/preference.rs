@@ -186,4 +186,34 @@ mod tests {
         };
         assert_eq!([average_ms(&[60_000]), average_ms(&[100; 20])], [37, 93]);
     }
+
+    #[test]
+    fn another_preferred_replica_waits_from_the_start() {
+        let start = Instant::now();
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let mut preference = Preference::default();
+        assert_eq!(preference.update(Some(RaftId::initial(2)), at(0)), None);
+        assert_eq!([2, 4, 5].map(|second| preference.update(Some(THIRD), at(second))), [None, None, Some(THIRD)]);
+    }
+
+    #[test]
+    fn the_wait_of_a_distant_leader_grows_to_ten_minutes_and_resets_after_an_hour() {
+        let [near, far] = [1, 5].map(Duration::from_millis);
+        let mut placement = Placement::default();
+        let mut now = Instant::now();
+        let mut wait_after = |pause_s| {
+            // An advantage that has not lasted does not count.
+            assert!(!placement.should_move(far, near, TimerLag::default(), now));
+            assert!(!placement.should_move(near, near, TimerLag::default(), now));
+            let since = now + Duration::from_secs(pause_s);
+            (0..1_000).find(|second| {
+                now = since + Duration::from_secs(*second);
+                placement.should_move(far, near, TimerLag::default(), now)
+            })
+        };
+        for seconds in [1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 600, 600] {
+            assert_eq!(wait_after(3_599), Some(seconds));
+        }
+        assert_eq!(wait_after(3_600), Some(1));
+    }
 }

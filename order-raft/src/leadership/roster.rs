@@ -99,4 +99,32 @@ mod tests {
         assert_eq!(states(8), [LinkState::Up, LinkState::Up]);
         assert_eq!(states(700), []);
     }
+
+    #[test]
+    fn a_full_list_updates_its_frontends_and_takes_a_new_one_once_others_are_forgotten() {
+        let start = Instant::now();
+        let roster = Roster::new(start);
+        let note = |port, state, now| {
+            roster.note(([10, 0, 0, 1], port).into(), state, Some(Duration::from_micros(1_500)), now);
+        };
+        let new = FRONTENDS_MAX as u16;
+        (0..=new).for_each(|port| note(port, LinkState::Up, start));
+        let addresses = Vec::from_iter(roster.list(start).into_iter().map(|link| link.address));
+        assert_eq!(addresses, Vec::from_iter((0..new).map(|port| format!("10.0.0.1:{port}"))));
+
+        note(0, LinkState::Unstable, start + FORGET_AFTER / 2);
+        // This is no sign of life.
+        note(1, LinkState::Silent, start + FORGET_AFTER / 2);
+        assert_eq!(roster.list(start + FORGET_AFTER / 2)[1].state, LinkState::Silent);
+        let later = start + FORGET_AFTER;
+        let link = |port, state, known_ms| FrontendLink {
+            address: format!("10.0.0.1:{port}"),
+            state,
+            known_ms,
+            round_trip_ms: Some(1.5),
+        };
+        assert_eq!(roster.list(later), [link(0, LinkState::Unstable, 600_000)]);
+        note(new, LinkState::Up, later);
+        assert_eq!(roster.list(later), [link(0, LinkState::Unstable, 600_000), link(new, LinkState::Up, 0)]);
+    }
 }

@@ -204,4 +204,23 @@ mod tests {
         assert_eq!(observe(FORGET_AFTER, Duration::ZERO, successor), [true, false]);
         assert_eq!(observe(AVOID_FOR, Duration::ZERO, successor), [false, false]);
     }
+
+    #[test]
+    fn a_follower_that_keeps_stalling_a_little_neither_looks_idle_nor_prolongs_the_stall_of_another() {
+        let [leader, follower, other] = [3, 2, 1].map(RaftId::initial);
+        let start = Instant::now();
+        let mut stalls = Stalls::default();
+        let brief = STALL_MIN / 2;
+        stalls.observe([(leader, READ_WAIT_MAX + brief), (follower, brief)].into(), Some(leader), start);
+        assert!(!stalls.would_do_better(follower, leader));
+
+        stalls.observe([(other, 2 * READ_WAIT_MAX)].into(), Some(leader), start);
+        stalls.observe([(follower, STALL_MIN)].into(), Some(leader), start + FORGET_AFTER / 2);
+        stalls.observe(
+            [(leader, READ_WAIT_MAX + brief), (follower, Duration::ZERO)].into(),
+            None,
+            start + FORGET_AFTER,
+        );
+        assert!(!stalls.has_hung(other) && !stalls.would_do_better(follower, leader));
+    }
 }

@@ -208,4 +208,23 @@ mod tests {
         identity.join(directory.path(), "d".parse().unwrap()).unwrap();
         assert_eq!(first_members(&identity), None);
     }
+
+    #[tokio::test]
+    async fn the_first_entry_is_written_once_and_the_cluster_is_new_until_a_leader_adds_one() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut identity = replica_2(&directory);
+        let mut log = LogStore::open(&directory.path().join("raft"), |_| {}).unwrap();
+        identity.cluster_id = Some("c".parse().unwrap());
+        assert!(!begin_log(&mut log, &identity).await.unwrap(), "it has joined an existing cluster");
+        assert_eq!(log.bounds(), LogBounds::default());
+
+        identity.bootstrap_plan = Some(plan("c", [11, identity.incarnation, 13]));
+        for _start in 0..2 {
+            assert!(begin_log(&mut log, &identity).await.unwrap());
+        }
+        log.write_entries([crate::raft::log_store::test_entries::blank(1, 1)]).unwrap();
+        let before = log.bounds();
+        assert!(!begin_log(&mut log, &identity).await.unwrap());
+        assert_eq!(log.bounds(), before);
+    }
 }

@@ -114,4 +114,19 @@ mod tests {
             assert_eq!(own.has_displaced(&claimed.parse().unwrap()), yields, "{situation}");
         }
     }
+
+    #[test]
+    fn a_claim_counts_for_a_few_seconds_and_the_catalogs_comes_first() {
+        let claims = ClusterClaims::default();
+        let call = |claimant, cluster: &str, at| {
+            claims.0.lock().insert(claimant, Call { cluster: cluster.parse().ok(), at });
+            (claims.hears(claimant), claims.expected().map(|cluster| cluster.to_string()))
+        };
+        let recent = Instant::now() + Duration::from_secs(3_600);
+        let old = Instant::now() - FORGET_AFTER;
+        assert_eq!(call(Claimant::Frontend, "a", recent), (true, Some("a".into())));
+        assert_eq!(call(Claimant::Catalog, "b", recent), (true, Some("b".into())));
+        assert_eq!(call(Claimant::Catalog, "b", old), (false, Some("a".into())));
+        assert_eq!(call(Claimant::Frontend, "a", old), (false, None));
+    }
 }

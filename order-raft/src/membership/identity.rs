@@ -166,6 +166,11 @@ mod tests {
     use std::{fs, path::Path};
 
     use super::Identity;
+    use crate::raft::{
+        fault::{Fault, FaultKind},
+        log_store::{LogOwner, LogStore},
+        types::RaftId,
+    };
 
     /// Makes `data` the directory of replica 2 of the cluster `c`.
     fn member(data: &Path) -> Identity {
@@ -178,7 +183,7 @@ mod tests {
     fn a_new_directory_waits_to_join_with_a_new_incarnation() {
         let directories = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
         let [one, other] = directories.each_ref().map(|directory| Identity::establish(directory.path(), 1).unwrap());
-        assert_eq!(one.cluster_id, None);
+        assert_eq!((&one.cluster_id, one.has_log, one.rejoins), (&None, false, false));
         assert_ne!(one.raft_id(), other.raft_id());
         let again = Identity::establish(directories[0].path(), 1).unwrap();
         assert_eq!(again.raft_id(), one.raft_id(), "a restart keeps the incarnation");
@@ -257,5 +262,44 @@ mod tests {
         let replica = Identity::establish(directory.path(), 3).unwrap_err().to_string();
         assert!(replica.contains("replica 2, not of replica 3"), "{replica}");
         Identity::establish(directory.path(), 2).expect("the mistake has changed nothing");
+    }
+
+    /// Only corruption may set the files aside.
+    #[tokio::test]
+    async fn the_owner_of_the_log_tells_a_mistyped_id_from_a_corrupt_identity() {
+        let directory = tempfile::tempdir().unwrap();
+        let own = member(directory.path()).raft_id();
+        let log = LogStore::open(&directory.path().join("raft"), |_| {}).unwrap();
+        let corrupt = "does not identify the Raft log's owner";
+        for (id, cluster, kind, text) in [
+            (own, "c", None, "check --id and --data"),
+            (RaftId { replica: 3, ..own }, "c", Some(FaultKind::Corrupt), corrupt),
+            (own, "d", Some(FaultKind::Corrupt), corrupt),
+        ] {
+            log.claim(&LogOwner { id, cluster_id: cluster.parse().unwrap() }).await.unwrap();
+            let error = Identity::establish(directory.path(), 3).unwrap_err();
+            assert!(error.to_string().ends_with(text), "{id} of {cluster}: {error}");
+            assert_eq!(Fault::within(&error).map(|fault| fault.kind), kind);
+        }
+    }
+
+    #[test]
+    fn a_log_without_a_cluster_is_corruption() {
+        let directory = tempfile::tempdir().unwrap();
+        Identity::establish(directory.path(), 2).unwrap();
+        fs::create_dir(directory.path().join("raft")).unwrap();
+        let fault = Fault::within(&Identity::establish(directory.path(), 2).unwrap_err()).unwrap();
+        assert!(fault.kind == FaultKind::Corrupt && fault.message.contains("has no cluster id"), "{fault}");
+    }
+
+    #[test]
+    fn an_identity_that_cannot_be_read_is_neither_replaced_nor_corrupt() {
+        let directory = tempfile::tempdir().unwrap();
+        // In the second round, the replica has run before.
+        for name in ["identity.json", "raft"] {
+            fs::create_dir(directory.path().join(name)).unwrap();
+            let fault = Fault::within(&Identity::establish(directory.path(), 2).unwrap_err()).unwrap();
+            assert!(fault.kind == FaultKind::Io && fault.message.starts_with("cannot read"), "{fault}");
+        }
     }
 }

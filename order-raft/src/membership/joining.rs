@@ -65,3 +65,45 @@ pub(crate) async fn ask_leader(caller: &Caller, config: &ClusterConfig, request:
     }
     bail!(obstacle)
 }
+
+#[cfg(test)]
+mod tests {
+    use axum::{Json, Router, routing::post};
+    use bazaar_runtime::{HttpLimits, serve};
+    use tokio::net::TcpListener;
+    use tokio_util::sync::CancellationToken;
+
+    use super::*;
+
+    /// Replica 1 asks fakes, numbered from 1, that respond with these errors. `None` stands for a leader that agrees.
+    async fn ask(errors: &[Option<ErrorKind>]) -> Result<String, String> {
+        let mut config = String::new();
+        for (id, &error) in (1..).zip(errors) {
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let admin = listener.local_addr().unwrap();
+            config += &format!("[[replica]]\nid = {id}\nadmin = '{admin}'\n");
+            config += "service = '127.0.0.1:0'\npeers = '127.0.0.1:0'\n";
+            let respond = move || {
+                std::future::ready(match error {
+                    Some(kind) => Err(ApiFailure::new(kind, format!("replica {id} refuses"))),
+                    None => Ok(Json(RejoinReply { cluster_id: "c".parse().unwrap() })),
+                })
+            };
+            let routes = Router::new().route("/admin/rejoin", post(respond));
+            tokio::spawn(serve(listener, routes, HttpLimits::default(), CancellationToken::new()));
+        }
+        let reply =
+            ask_leader(&Caller::new(), &ClusterConfig::parse(&config).unwrap(), RejoinRequest::Confirm(1)).await;
+        reply.map(|reply| reply.cluster_id.to_string()).map_err(|error| error.to_string())
+    }
+
+    #[tokio::test]
+    async fn a_repair_asks_all_others_and_shows_only_the_reason_of_the_leader() {
+        use ErrorKind::{MembershipBusy, NoLeader, NoQuorum, NotFound, NotLeader};
+        assert_eq!(ask(&[None, Some(MembershipBusy), None]).await, Ok("c".into()));
+        let reason = "the repair is blocked; the leader reports: replica 2 refuses";
+        assert_eq!(ask(&[None, Some(MembershipBusy), Some(NotLeader)]).await, Err(reason.into()));
+        let obstacle = ask(&[None, Some(NotLeader), Some(NoLeader), Some(NoQuorum), Some(NotFound)]).await.unwrap_err();
+        assert!(obstacle.starts_with("the repair is blocked until the other replicas have a leader"), "{obstacle}");
+    }
+}

@@ -7,6 +7,8 @@ mod access;
 mod admission;
 mod catalog;
 mod clients;
+mod detector;
+mod jobs;
 mod leadership;
 mod limits;
 mod log_purge;
@@ -14,7 +16,10 @@ mod membership;
 mod operations;
 mod quorum;
 mod release;
+pub(crate) mod scenes;
+mod transfers;
 mod unfinalized;
+mod view;
 
 use std::{fmt::Debug, net::SocketAddr, path::PathBuf, pin::Pin};
 

@@ -1,0 +1,145 @@
+//! What the background jobs measure and record for the rest of the replica.
+
+use std::{pin::pin, time::SystemTime};
+
+use bazaar_protocol::{MonotonicTime, api::MemberChange, config::LeaseConfig, status::events::EventDetails};
+use bazaar_runtime::security::tls::Connector;
+use bazaar_shop::{Timestamp, operation::NewBasket};
+use futures::poll;
+
+use super::{scenes::run_until, *};
+use crate::{
+    jobs::{capacity, peer_links::LinkKeeper, sweeper},
+    network::{Dialers, Promises},
+    raft::waits::tests::{AGES, hang},
+    state_machine::tests::key,
+};
+
+#[tokio::test]
+async fn a_replica_measures_the_disks_and_clocks_of_its_fastest_quorum() {
+    let cluster = Cluster::with_successors().await;
+    let Replica { view, log, state, gate, reporter, .. } = &*cluster.replica;
+    let peers = &view.peers;
+    let followers = [1, 2].map(|id| peers.get(RaftId::initial(id)));
+    let is_measured = || followers.iter().all(|peer| peer.round_trip().is_some() && peer.status().is_some());
+    wait_until("the round trips are known", is_measured).await;
+    let clock = Arc::new(ClusterClock::default());
+    // Runs the first round of a new job, with followers whose clocks are far ahead. No other task runs meanwhile.
+    let round = async |sync_times: [Duration; 2]| {
+        for (peer, sync_time) in followers.iter().zip(sync_times) {
+            let mut state = peer.state();
+            let (status, _) = state.status.as_mut().unwrap();
+            (status.sync_time, status.time) = (sync_time, Timestamp::of(SystemTime::now() + 2 * AGES));
+        }
+        let job = LinkKeeper {
+            view: Arc::clone(view),
+            dialers: Dialers::new(Arc::clone(peers), Connector::default()),
+            log: log.clone(),
+            state: Arc::clone(state),
+            clock: Arc::clone(&clock),
+            gate: Arc::clone(gate),
+            reporter: Arc::clone(reporter),
+        };
+        assert!(poll!(pin!(job.run())).is_pending());
+    };
+    // These former members would outvote the present ones.
+    for id in [7, 8] {
+        clock.heard(id, Timestamp::of(SystemTime::now()), Instant::now());
+    }
+    *peers.quorum_round_trip.lock() = None;
+    *peers.leads_term.lock() = None;
+    *peers.sync_time.lock() = AGES;
+    *peers.unsynced_for.lock() = AGES;
+    reporter.reported.send_replace(None);
+    let hung = hang(&log.waits);
+    round([2 * AGES, AGES]).await;
+    drop(hung);
+    assert_eq!(*peers.quorum_sync_time.lock(), AGES);
+    assert_eq!(*peers.quorum_round_trip.lock(), followers.iter().map(|peer| peer.round_trip()).min().unwrap());
+    assert_eq!(*peers.leads_term.lock(), Some(view.status().term));
+    assert!(*peers.sync_time.lock() < AGES && *peers.unsynced_for.lock() < AGES && *peers.read_wait.lock() >= AGES);
+    assert!(clock.now() > Timestamp::of(SystemTime::now() + AGES));
+    assert!(reporter.reported.borrow().is_some());
+
+    round([Duration::ZERO; 2]).await;
+    assert_eq!(*peers.quorum_sync_time.lock(), *peers.sync_time.lock(), "a leader also waits for its own disk");
+    cluster.be_deposed().await;
+    wait_until("it no longer claims to lead", || peers.leads_term.lock().is_none()).await;
+}
+
+#[tokio::test]
+async fn a_leader_shortens_its_leases_once_no_earlier_ones_are_left() {
+    let cluster = Cluster::start(0).await;
+    let node = &cluster.node;
+    let peers = &node.view.peers;
+    let term = node.status().term;
+    let leases = cluster.config.leases;
+    assert_eq!(peers.lease(term), leases.ttl());
+    // A catalog that has acknowledged nothing for a while gets less (lease rule R10).
+    let left = MonotonicTime::ZERO.plus(leases.ttl()).since(peers.clock.now());
+    assert!(grant(node, MonotonicTime::ZERO).unwrap().duration <= left);
+
+    *peers.promises.lock() = Promises::new(LeaseConfig { ttl_ms: 0, ..leases }, MonotonicTime::ZERO);
+    peers.changed.notify_waiters();
+    wait_until("the leases are shorter", || peers.lease(term) == leases.ttl() * 7 / 10).await;
+}
+
+#[tokio::test]
+async fn an_election_a_change_of_voters_and_an_own_snapshot_are_recorded_once_each() {
+    use EventDetails::{Elected, Ready, Snapshot, SnapshotInstalled, VotersChanged};
+    let cluster = Cluster::start(0).await;
+    let Replica { view, purger, condition, events, state, .. } = &*cluster.replica;
+    let recorded = || cluster.events_where(|it| matches!(it, Elected | Ready | Snapshot { .. } | VotersChanged { .. }));
+    let snapshot = async || {
+        let index = state.applied_index();
+        purger.start_snapshot().await.unwrap();
+        wait_until("the snapshot is built", || view.raft_metrics().snapshot.is_some_and(|id| id.index == index)).await;
+        index
+    };
+    let own = snapshot().await;
+    wait_until("the snapshot is recorded", || recorded().contains(&Snapshot { index: own })).await;
+    let _learner = cluster.add_learner(RaftId::initial(1)).await;
+
+    // A snapshot from the leader has its own event, which may be recorded before or after Raft reports it.
+    let installing = condition.installing.lock().await;
+    snapshot().await;
+    cluster.change(MemberChange::Promote { id: 1 }).await.unwrap();
+    let promoted = VotersChanged { voters: vec![1, LEADER] };
+    wait_until("the promotion is recorded", || recorded().contains(&promoted)).await;
+    drop(installing);
+    events.note(1, SnapshotInstalled { from: 1, index: state.applied_index(), bytes: 0 });
+    snapshot().await;
+    cluster.change(MemberChange::Remove { id: 1 }).await.unwrap();
+    let removed = VotersChanged { voters: vec![LEADER] };
+    wait_until("the removal is recorded", || recorded().contains(&removed)).await;
+    assert_eq!(recorded(), [Elected, Ready, Snapshot { index: own }, promoted, removed]);
+}
+
+#[tokio::test]
+async fn a_sweep_is_proposed_only_for_an_expired_hold_and_only_if_it_can_be_stored() {
+    let mut cluster = Cluster::start(0).await;
+    cluster._tasks.jobs.shutdown().await;
+    let Replica { node, state, condition, data, .. } = &*cluster.replica;
+    let sweeps = async || {
+        let before = state.applied_index();
+        assert!(poll!(pin!(sweeper::run(Arc::clone(node)))).is_pending());
+        // The timestamp of this command is in 1970, so it ends no hold.
+        cluster.write_command(&Command::new(Vec::<Operation>::new())).await.log_index - before - 1
+    };
+    assert_eq!(sweeps().await, 0);
+    let hold = NewBasket {
+        key: key("hold"),
+        lines: vec![trade("k", "A", Side::Buy, 1).line()],
+        account: None,
+        is_account_implied: false,
+        reference: None,
+        hold_seconds: Some(1),
+    };
+    cluster.write_command(&Command::new(vec![Operation::Basket(hold)])).await;
+    *condition.room.lock() = Room::Exhausted;
+    assert_eq!(sweeps().await, 0);
+
+    let measuring = capacity::run(data.clone(), Arc::clone(state), Arc::clone(condition));
+    run_until(measuring, "the free space is measured", || !node.view.is_exhausted()).await;
+    assert_eq!((sweeps().await, state.open_holds()), (1, 0));
+}

@@ -1,0 +1,134 @@
+//! The steps and the outcomes of a planned leadership transfer.
+
+use std::pin::pin;
+
+use bazaar_protocol::status::events::{EventDetails, TransferCause};
+use futures::poll;
+
+use super::*;
+use crate::raft::{data_dir::Part, fault::Fault};
+
+fn failed(text: &str) -> Result<(), ApiError> {
+    Err(ApiError::new(ErrorKind::TransferFailed, text))
+}
+
+impl Cluster {
+    /// The follower at this zero-based index reports that it has committed an entry as the leader of `term`.
+    fn claim_term(&self, follower: usize, term: u64) {
+        let peers = self.measurements_of(follower);
+        *peers.leads_term.lock() = Some(term);
+        peers.lost_leader.send_modify(|_| {});
+    }
+}
+
+/// Waits for a `step` of a `transfer`, which must not end meanwhile.
+async fn during<T>(transfer: Pin<&mut impl Future<Output: Debug>>, step: impl Future<Output = T>) -> T {
+    tokio::select! {
+        biased;
+        early = transfer => panic!("the transfer has ended early: {early:?}"),
+        result = step => result,
+    }
+}
+
+#[tokio::test]
+async fn a_transfer_stops_trades_waits_for_the_log_and_ends_when_the_successor_leads_a_later_term() {
+    let cluster = Cluster::with_successors().await;
+    let node = &cluster.node;
+    let term = node.status().term;
+    let successor = &cluster.followers[0];
+    cluster.claim_term(1, term);
+    cluster.wait_for_statuses().await;
+    successor.respond_to(RespondsTo::Heartbeats);
+    cluster.write(vec![buy(1)]).await;
+    wait_until("the successor lags", || lag_entries(&node.view.raft_metrics(), successor.id) == Some(1)).await;
+
+    let mut transfer = pin!(node.transfers.transfer_to(successor.id, TransferCause::Request));
+    during(transfer.as_mut(), wait_until("the transfer starts", || !cluster.transfer_events().is_empty())).await;
+    assert_eq!(node.admit().unwrap_err().message, "the leader is transferring its leadership to replica 1; try again");
+    assert_eq!(during(transfer.as_mut(), cluster.successor_in_raft()).await, None, "it would reject the transfer");
+    successor.respond_to(RespondsTo::All);
+    during(transfer.as_mut(), cluster.wait_for_catch_up(successor.id)).await;
+    assert_eq!(during(transfer.as_mut(), cluster.successor_in_raft()).await, Some(1));
+    cluster.claim_term(0, term + 1);
+    assert_eq!(in_time(transfer).await, Ok(()));
+    assert_eq!(cluster.transfer_events(), [EventDetails::transferring(1, TransferCause::Request)]);
+}
+
+#[tokio::test]
+async fn a_transfer_fails_if_the_successor_is_far_slower_or_an_election_intervenes() {
+    let cluster = Cluster::with_successors().await;
+    let node = &cluster.node;
+    let successor = &cluster.followers[0];
+    let start = || node.transfers.transfer_to(successor.id, TransferCause::Request);
+    *successor.peers.sync_time.lock() = Duration::from_millis(2 * HOUR_MS);
+    cluster.wait_for_statuses().await;
+    let reason = "replica 1 cannot take over: its disk takes 7200000 ms per fsync";
+    assert_eq!(in_time(start()).await, failed(reason));
+    assert_eq!(cluster.transfer_events(), [EventDetails::TransferFailed { reason: reason.into() }]);
+
+    // The successor responds in the old term, but the transfer notices that only in the new one.
+    *successor.peers.sync_time.lock() = WAIT_MAX;
+    cluster.wait_for_statuses().await;
+    let mut transfer = pin!(start());
+    assert!(poll!(transfer.as_mut()).is_pending());
+    assert!(node.view.responds_within(WAIT_MAX, successor.id).await);
+    cluster.be_deposed().await;
+    assert_eq!(in_time(transfer).await, failed("replica 1 cannot take over: an election took place in the meantime"));
+
+    // This replica wins an election while it waits for a successor that never gets the whole log.
+    cluster.lead_again().await;
+    cluster.wait_for_statuses().await;
+    successor.respond_to(RespondsTo::Heartbeats);
+    cluster.write(vec![buy(1)]).await;
+    wait_until("the successor lags", || lag_entries(&node.view.raft_metrics(), successor.id) == Some(1)).await;
+    let mut transfer = pin!(start());
+    during(transfer.as_mut(), wait_until("the transfer starts", || cluster.transfer_events().len() == 3)).await;
+    cluster.lead_again().await;
+    assert_eq!(in_time(transfer).await, failed("replica 1 did not take over; replica 9 was elected instead"));
+    assert_eq!(cluster.successor_in_raft().await, None, "the new term is not given away");
+}
+
+#[tokio::test]
+async fn a_stopping_leader_asks_a_fit_follower_that_responds_and_accepts_any_successor() {
+    let cluster = Cluster::with_successors().await;
+    let Replica { transfers, log, frontends, events, .. } = &*cluster.replica;
+    let deaf = Transfers {
+        view: cluster.view_with(|config| config.raft.leader_silence_ms = 0),
+        log: log.clone(),
+        frontends: Arc::clone(frontends),
+        events: Arc::clone(events),
+        running: Default::default(),
+    };
+    assert_eq!(deaf.transfer_leadership(TransferCause::Stop).await, failed("no other voter is responding"));
+    assert!(!deaf.is_fit_to_lead(&cluster.node.view.raft_metrics(), RaftId::initial(1)));
+
+    cluster.condition_of(1).corruption_in(Part::Log).note(Fault::corrupt("a bit"));
+    cluster.claim_term(1, cluster.node.status().term + 1);
+    cluster.wait_for_statuses().await;
+    assert_eq!(in_time(transfers.transfer_leadership(TransferCause::Stop)).await, Ok(()));
+    let reason = "replica 1 did not take over; replica 2 was elected instead".into();
+    let one_attempt = [EventDetails::transferring(1, TransferCause::Stop), EventDetails::TransferFailed { reason }];
+    assert_eq!(cluster.transfer_events(), one_attempt);
+
+    cluster.be_deposed().await;
+    assert_eq!(transfers.transfer_leadership(TransferCause::Stop).await, Ok(()), "a follower has nothing to hand over");
+    assert_eq!(cluster.transfer_events(), one_attempt);
+}
+
+#[tokio::test]
+async fn only_a_voter_that_hears_its_leader_offers_to_lead() {
+    let cluster = Cluster::start(0).await;
+    let Replica { transfers, frontends, .. } = &*cluster.replica;
+    let leader = cluster.start_fake(1).await;
+    let offers = || {
+        transfers.offer_to_lead();
+        frontends.is_avoided(leader.id, Instant::now())
+    };
+    cluster.be_led_among(&[(1, leader.address)], &[1, LEADER]).await;
+    assert!(!offers(), "the leader has not connected");
+    cluster.be_led_among(&[(1, leader.address)], &[1]).await;
+    let _link = cluster.hear_from_first().await;
+    assert!(!offers(), "it is a learner");
+    cluster.be_led_among(&[(1, leader.address)], &[1, LEADER]).await;
+    assert!(offers());
+}
