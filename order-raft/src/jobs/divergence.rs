@@ -198,30 +198,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_summary_from_further_ahead_is_compared_later_and_a_result_stands_until_the_next() {
-        let cluster = Cluster::start(0).await;
-        let check = check_of(&cluster);
-        let peer = RaftId::initial(1);
-        let differs = async |summary| {
-            check.compare(peer, summary).await.unwrap();
-            check.comparisons.lock()[&peer].has_other_orders
-        };
-        let earlier = cluster.state.summary();
-        // The same orders as now, after this many further entries.
-        let after = |entries| {
-            let mut summary = cluster.state.summary();
-            summary.position.last_applied.as_mut().unwrap().index += entries;
-            summary
-        };
-        assert!(!differs(after(0)).await);
-        assert!(!differs(after(1)).await);
-        cluster.write(vec![buy(1)]).await;
-        assert!(differs(after(1)).await, "the kept summary lacks the order");
-        assert!(!differs(earlier).await);
-    }
-
-    #[tokio::test]
-    async fn exactly_the_other_voters_are_compared() {
+    async fn exactly_the_other_voters_are_compared_and_a_summary_from_further_ahead_later() {
         let cluster = Cluster::with_successors().await;
         let check = check_of(&cluster);
         let comparisons = Arc::clone(&check.comparisons);
@@ -239,5 +216,23 @@ mod tests {
         check.compare_with_voters().await;
         assert_eq!(Vec::from_iter(check.comparisons.lock().keys().map(|id| id.replica)), [1, 2]);
         assert_eq!(cluster.state.fault(), None, "followers that merely lag contradict nothing");
+
+        let peer = RaftId::initial(1);
+        let differs = async |summary| {
+            check.compare(peer, summary).await.unwrap();
+            check.comparisons.lock()[&peer].has_other_orders
+        };
+        let earlier = cluster.state.summary();
+        // The same orders as now, after this many further entries.
+        let after = |entries| {
+            let mut summary = cluster.state.summary();
+            summary.position.last_applied.as_mut().unwrap().index += entries;
+            summary
+        };
+        assert!(!differs(after(0)).await);
+        assert!(!differs(after(1)).await);
+        cluster.write(vec![buy(1)]).await;
+        assert!(differs(after(1)).await, "the kept summary lacks the order");
+        assert!(!differs(earlier).await);
     }
 }

@@ -91,20 +91,31 @@ mod tests {
     use bazaar_protocol::config::LeaseConfig;
 
     use super::*;
-    use crate::node::tests::Cluster;
+    use crate::{
+        network::Promises,
+        node::tests::{Cluster, wait_until},
+    };
 
     #[tokio::test]
-    async fn a_short_lease_covers_three_renewals_and_two_round_trips_within_the_ttl() {
+    async fn a_lease_is_shortened_once_no_earlier_ones_are_left_but_covers_renewals_and_round_trips() {
         let cluster = Cluster::start(0).await;
-        let gate = &cluster.replica.gate;
+        let Node { view, gate, .. } = &*cluster.node;
+        let peers = &view.peers;
         let term = gate.term().unwrap();
+        let leases = cluster.config.leases;
         let lease_ms = |renew_ms, round_trip_ms: Option<u64>| {
             let view = cluster.view_with(|config| config.leases = LeaseConfig { renew_ms, ..LeaseConfig::default() });
             shorten_leases(&view, gate, term, round_trip_ms.map(Duration::from_millis));
-            view.peers.short_lease.lock().map(|(_, lease)| lease.as_millis())
+            peers.short_lease.lock().map(|(_, lease)| lease.as_millis())
         };
         assert_eq!(lease_ms(100, Some(0)), None, "earlier leases may still be valid");
-        gate.earlier_leases_end(term, MonotonicTime::ZERO);
+        // A catalog that has acknowledged nothing for a while gets less than the TTL (lease rule R10).
+        let left = MonotonicTime::ZERO.plus(leases.ttl()).since(peers.clock.now());
+        assert!(grant(&cluster.node, MonotonicTime::ZERO).unwrap().duration <= left);
+
+        *peers.promises.lock() = Promises::new(LeaseConfig { ttl_ms: 0, ..leases }, MonotonicTime::ZERO);
+        peers.changed.notify_waiters();
+        wait_until("the leases are shorter", || peers.lease(term) == leases.ttl() * 7 / 10).await;
         assert_eq!([None, Some(10), Some(200)].map(|time| lease_ms(100, time)), [None, Some(720), Some(1_000)]);
         assert_eq!(lease_ms(300, Some(10)), Some(920));
     }

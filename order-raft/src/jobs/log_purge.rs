@@ -205,6 +205,7 @@ fn log_action(bytes: u64, bytes_max: u64, (first, last): (u64, u64), snapshot: O
 mod tests {
     use super::*;
     use crate::{
+        leadership::view::lag_entries,
         node::tests::{Cluster, wait_until},
         raft::{fault::Fault, log_store::test_entries::log_id},
     };
@@ -265,5 +266,27 @@ mod tests {
         view.peers.refusals.note(RaftId::initial(1), "no space");
         keeping(3).purge_log(&with_lag).await;
         wait_until("a follower that refuses snapshots is left behind", || purged() == Some(last - 3)).await;
+        view.peers.refusals.end(&RaftId::initial(1));
+
+        // A compaction waits for a follower that is catching up. A forced purge spares only a snapshot transfer.
+        let purger = keeping(0);
+        cluster.hold_entries_to(0);
+        let last = cluster.write(Vec::new()).await.log_index;
+        purger.start_snapshot().await.unwrap();
+        let is_ready = || {
+            let report = view.raft_metrics();
+            report.snapshot.is_some_and(|id| id.index == last) && lag_entries(&report, RaftId::initial(2)) == Some(0)
+        };
+        wait_until("the snapshot is built", is_ready).await;
+        let peers = [1, 2].map(|id| view.peers.get(RaftId::initial(id)));
+        let links = peers.each_ref().map(|peer| peer.link(LinkKind::Bulk).unwrap());
+        let are_open = || links.each_ref().map(|link| link.is_open());
+        assert!(futures::poll!(std::pin::pin!(purger.compact_log())).is_pending());
+        peers[0].state().installed_at = Some(Instant::now() + COMPACT_TIMEOUT);
+        purger.force_purge(&view.raft_metrics(), last).await;
+        assert_eq!(are_open(), [true, true]);
+        peers[0].state().installed_at = None;
+        purger.force_purge(&view.raft_metrics(), last).await;
+        assert_eq!(are_open(), [false, true]);
     }
 }

@@ -203,7 +203,6 @@ impl Heartbeats {
 #[cfg(test)]
 mod tests {
     use super::{Silence::*, *};
-    use crate::node::tests::Cluster;
 
     /// Changes what the leader sees in the given second.
     type Change = fn(&mut Observation<'_>, usize);
@@ -317,18 +316,5 @@ mod tests {
         for &(situation, voters, change, expected) in table {
             assert_eq!(decision(voters, change), expected, "{situation}");
         }
-    }
-
-    #[tokio::test]
-    async fn only_a_leader_with_an_uncommitted_entry_awaits_a_commit() {
-        let cluster = Cluster::with_successors().await;
-        let view = &cluster.replica.view;
-        let idle = view.raft_metrics();
-        let busy = RaftMetrics { last_log_index: idle.last_log_index.map(|index| index + 1), ..idle.clone() };
-        let following = RaftMetrics { replication: None, ..busy.clone() };
-        let seen = [&idle, &busy, &following].map(|report| Observation::of(view, &cluster.replica.log, report));
-        assert_eq!(seen.each_ref().map(|seen| seen.awaits_commit), [false, true, false]);
-        let matched = Vec::from_iter(seen[1].reached.iter().map(|(id, voter)| (id.replica, voter.matched)));
-        assert_eq!(matched, [1, 2].map(|id| (id, idle.last_log_index)));
     }
 }

@@ -267,16 +267,17 @@ mod tests {
     /// Only corruption may set the files aside.
     #[tokio::test]
     async fn the_owner_of_the_log_tells_a_mistyped_id_from_a_corrupt_identity() {
-        let directory = tempfile::tempdir().unwrap();
-        let own = member(directory.path()).raft_id();
-        let log = LogStore::open(&directory.path().join("raft"), |_| {}).unwrap();
         let corrupt = "does not identify the Raft log's owner";
-        for (id, cluster, kind, text) in [
-            (own, "c", None, "check --id and --data"),
-            (RaftId { replica: 3, ..own }, "c", Some(FaultKind::Corrupt), corrupt),
-            (own, "d", Some(FaultKind::Corrupt), corrupt),
+        for (replica, cluster, kind, text) in [
+            (2, "c", None, "check --id and --data"),
+            (3, "c", Some(FaultKind::Corrupt), corrupt),
+            (2, "d", Some(FaultKind::Corrupt), corrupt),
         ] {
+            let directory = tempfile::tempdir().unwrap();
+            let id = RaftId { replica, ..member(directory.path()).raft_id() };
+            let log = LogStore::open(&directory.path().join("raft"), |_| {}).unwrap();
             log.claim(&LogOwner { id, cluster_id: cluster.parse().unwrap() }).await.unwrap();
+            log.close().await.unwrap();
             let error = Identity::establish(directory.path(), 3).unwrap_err();
             assert!(error.to_string().ends_with(text), "{id} of {cluster}: {error}");
             assert_eq!(Fault::within(&error).map(|fault| fault.kind), kind);

@@ -66,6 +66,34 @@ async fn an_exited_leader_is_replaced_only_by_the_best_of_a_majority_of_voters_t
     assert_eq!(view.status().term, vote.leader_id.term + 1);
     assert_eq!(cluster.campaigns(), [EventDetails::LeaderLost { leader: 1, exited: true }]);
     assert_eq!(cluster.loss_after_a_round().await, None);
+
+    wait_until("it has committed its first entry", || cluster.node.admit().is_ok()).await;
+    the_election_timer_waits_for_the_first_election_and_for_each_voter_with_a_higher_id(&cluster).await;
+}
+
+async fn the_election_timer_waits_for_the_first_election_and_for_each_voter_with_a_higher_id(cluster: &Cluster) {
+    let raft = &cluster.node.view.raft;
+    let (_port, down) = refusing_port();
+    cluster.be_led_among(&[1, 2, 10].map(|id| (id, down)), &[1, 2, LEADER, 10]).await;
+    // Runs the first round of a new detector. No other task runs meanwhile.
+    let timer_runs = async |first_election_at, quiet_for: Option<Duration>| {
+        let peers = Peers::new(RaftId::initial(LEADER), CLUSTER.parse().unwrap(), &cluster.config, Clock::start());
+        *peers.quorum_sync_time.lock() = WAIT_MAX;
+        *peers.progress_at.lock() = quiet_for.map(|time| Instant::now() - time);
+        let detector = Detector::new(raft.clone(), peers, Arc::clone(&cluster.replica.events), first_election_at);
+        assert!(poll!(pin!(detector.run(CancellationToken::new()))).is_pending());
+        raft.runtime_config().is_elect_enabled()
+    };
+    // Six syncs for the election in progress, and two for replica 10.
+    assert!(!timer_runs(None, Some(7 * WAIT_MAX)).await);
+    assert!(timer_runs(None, Some(8 * WAIT_MAX)).await);
+
+    let later = Some(Instant::now() + 10 * WAIT_MAX);
+    assert!(timer_runs(later, None).await, "the cluster has had its first election");
+    raft.trigger().elect(false).await.unwrap();
+    wait_until("no leader is known", || cluster.node.view.status().leader.is_none()).await;
+    assert!(!timer_runs(later, None).await);
+    assert!(timer_runs(Some(Instant::now()), None).await, "the head start is over");
 }
 
 #[tokio::test]
@@ -90,31 +118,4 @@ async fn a_leader_is_blamed_for_its_silence_but_not_for_a_pause_of_its_follower(
     other.peers.lost_leader.send_replace(Some(loss));
     wait_until("the replica leads", || view.status().role == Role::Leader).await;
     assert_eq!(cluster.campaigns(), [EventDetails::LeaderLost { leader: 1, exited: false }]);
-}
-
-#[tokio::test]
-async fn the_election_timer_waits_for_the_first_election_and_for_each_voter_with_a_higher_id() {
-    let cluster = Cluster::start(0).await;
-    let raft = &cluster.node.view.raft;
-    let (_port, down) = refusing_port();
-    cluster.be_led_among(&[1, 2, 10].map(|id| (id, down)), &[1, 2, LEADER, 10]).await;
-    // Runs the first round of a new detector. No other task runs meanwhile.
-    let timer_runs = async |first_election_at, quiet_for: Option<Duration>| {
-        let peers = Peers::new(RaftId::initial(LEADER), CLUSTER.parse().unwrap(), &cluster.config, Clock::start());
-        *peers.quorum_sync_time.lock() = WAIT_MAX;
-        *peers.progress_at.lock() = quiet_for.map(|time| Instant::now() - time);
-        let detector = Detector::new(raft.clone(), peers, Arc::clone(&cluster.replica.events), first_election_at);
-        assert!(poll!(pin!(detector.run(CancellationToken::new()))).is_pending());
-        raft.runtime_config().is_elect_enabled()
-    };
-    // Six syncs for the election in progress, and two for replica 10.
-    assert!(!timer_runs(None, Some(7 * WAIT_MAX)).await);
-    assert!(timer_runs(None, Some(8 * WAIT_MAX)).await);
-
-    let later = Some(Instant::now() + 10 * WAIT_MAX);
-    assert!(timer_runs(later, None).await, "the cluster has had its first election");
-    raft.trigger().elect(false).await.unwrap();
-    wait_until("no leader is known", || cluster.node.view.status().leader.is_none()).await;
-    assert!(!timer_runs(later, None).await);
-    assert!(timer_runs(Some(Instant::now()), None).await, "the head start is over");
 }

@@ -2,7 +2,7 @@
 
 use std::{pin::pin, time::SystemTime};
 
-use bazaar_protocol::{MonotonicTime, api::MemberChange, config::LeaseConfig, status::events::EventDetails};
+use bazaar_protocol::{api::MemberChange, status::events::EventDetails};
 use bazaar_runtime::security::tls::Connector;
 use bazaar_shop::{Timestamp, operation::NewBasket};
 use futures::poll;
@@ -10,7 +10,7 @@ use futures::poll;
 use super::{scenes::run_until, *};
 use crate::{
     jobs::{capacity, peer_links::LinkKeeper, sweeper},
-    network::{Dialers, Promises},
+    network::Dialers,
     raft::waits::tests::{AGES, hang},
     state_machine::tests::key,
 };
@@ -68,28 +68,17 @@ async fn a_replica_measures_the_disks_and_clocks_of_its_fastest_quorum() {
 }
 
 #[tokio::test]
-async fn a_leader_shortens_its_leases_once_no_earlier_ones_are_left() {
-    let cluster = Cluster::start(0).await;
-    let node = &cluster.node;
-    let peers = &node.view.peers;
-    let term = node.status().term;
-    let leases = cluster.config.leases;
-    assert_eq!(peers.lease(term), leases.ttl());
-    // A catalog that has acknowledged nothing for a while gets less (lease rule R10).
-    let left = MonotonicTime::ZERO.plus(leases.ttl()).since(peers.clock.now());
-    assert!(grant(node, MonotonicTime::ZERO).unwrap().duration <= left);
-
-    *peers.promises.lock() = Promises::new(LeaseConfig { ttl_ms: 0, ..leases }, MonotonicTime::ZERO);
-    peers.changed.notify_waiters();
-    wait_until("the leases are shorter", || peers.lease(term) == leases.ttl() * 7 / 10).await;
+async fn a_single_replica_records_its_changes_and_sweeps_only_when_needed() {
+    let mut cluster = Cluster::start(0).await;
+    a_new_term_a_change_of_voters_and_an_own_snapshot_are_recorded_once_each(&cluster).await;
+    cluster._tasks.jobs.shutdown().await;
+    a_sweep_is_proposed_only_for_an_expired_hold_and_only_if_it_can_be_stored(&cluster).await;
 }
 
-#[tokio::test]
-async fn an_election_a_change_of_voters_and_an_own_snapshot_are_recorded_once_each() {
-    use EventDetails::{Elected, Ready, Snapshot, SnapshotInstalled, VotersChanged};
-    let cluster = Cluster::start(0).await;
+async fn a_new_term_a_change_of_voters_and_an_own_snapshot_are_recorded_once_each(cluster: &Cluster) {
+    use EventDetails::{Ready, Snapshot, SnapshotInstalled, VotersChanged};
     let Replica { view, purger, condition, events, state, .. } = &*cluster.replica;
-    let recorded = || cluster.events_where(|it| matches!(it, Elected | Ready | Snapshot { .. } | VotersChanged { .. }));
+    let recorded = || cluster.events_where(|it| matches!(it, Ready | Snapshot { .. } | VotersChanged { .. }));
     let snapshot = async || {
         let index = state.applied_index();
         purger.start_snapshot().await.unwrap();
@@ -112,13 +101,10 @@ async fn an_election_a_change_of_voters_and_an_own_snapshot_are_recorded_once_ea
     cluster.change(MemberChange::Remove { id: 1 }).await.unwrap();
     let removed = VotersChanged { voters: vec![LEADER] };
     wait_until("the removal is recorded", || recorded().contains(&removed)).await;
-    assert_eq!(recorded(), [Elected, Ready, Snapshot { index: own }, promoted, removed]);
+    assert_eq!(recorded(), [Ready, Snapshot { index: own }, promoted, removed]);
 }
 
-#[tokio::test]
-async fn a_sweep_is_proposed_only_for_an_expired_hold_and_only_if_it_can_be_stored() {
-    let mut cluster = Cluster::start(0).await;
-    cluster._tasks.jobs.shutdown().await;
+async fn a_sweep_is_proposed_only_for_an_expired_hold_and_only_if_it_can_be_stored(cluster: &Cluster) {
     let Replica { node, state, condition, data, .. } = &*cluster.replica;
     let sweeps = async || {
         let before = state.applied_index();

@@ -50,6 +50,11 @@ impl Cluster {
         &self.followers[follower].peers
     }
 
+    /// From now on, the follower at this zero-based index acknowledges only heartbeats.
+    pub(crate) fn hold_entries_to(&self, follower: usize) {
+        self.followers[follower].respond_to(RespondsTo::Heartbeats);
+    }
+
     /// Waits until all followers respond and have the whole log, and the leader knows their current status.
     pub(crate) async fn wait_for_statuses(&self) {
         let view = &self.node.view;

@@ -19,6 +19,26 @@ impl Cluster {
         *peers.leads_term.lock() = Some(term);
         peers.lost_leader.send_modify(|_| {});
     }
+
+    /// Starts a new term, in which the followers acknowledge everything and claim nothing.
+    async fn reset_transfers(&self) {
+        for follower in &self.followers {
+            follower.respond_to(RespondsTo::All);
+            *follower.peers.leads_term.lock() = None;
+        }
+        self.lead_again().await;
+        self.wait_for_statuses().await;
+    }
+
+    /// Writes an entry that the first follower does not acknowledge.
+    async fn outrun_first(&self) {
+        let view = &self.node.view;
+        let id = self.followers[0].id;
+        self.hold_entries_to(0);
+        self.write(Vec::new()).await;
+        let lags = || lag_entries(&view.raft_metrics(), id) == Some(1) && view.peers.get(id).status().is_some();
+        wait_until("the follower lags", lags).await;
+    }
 }
 
 /// Waits for a `step` of a `transfer`, which must not end meanwhile.
@@ -30,17 +50,24 @@ async fn during<T>(transfer: Pin<&mut impl Future<Output: Debug>>, step: impl Fu
     }
 }
 
+/// The cases share a cluster, because starting one takes longer than all of them.
 #[tokio::test]
-async fn a_transfer_stops_trades_waits_for_the_log_and_ends_when_the_successor_leads_a_later_term() {
+async fn a_transfer_ends_with_the_outcome_of_the_next_election() {
     let cluster = Cluster::with_successors().await;
+    a_transfer_stops_trades_waits_for_the_log_and_ends_when_the_successor_leads_a_later_term(&cluster).await;
+    cluster.reset_transfers().await;
+    a_transfer_fails_if_the_successor_is_far_slower_or_an_election_intervenes(&cluster).await;
+    cluster.reset_transfers().await;
+    a_stopping_leader_asks_a_fit_follower_that_responds_and_accepts_any_successor(&cluster).await;
+}
+
+async fn a_transfer_stops_trades_waits_for_the_log_and_ends_when_the_successor_leads_a_later_term(cluster: &Cluster) {
     let node = &cluster.node;
     let term = node.status().term;
     let successor = &cluster.followers[0];
     cluster.claim_term(1, term);
     cluster.wait_for_statuses().await;
-    successor.respond_to(RespondsTo::Heartbeats);
-    cluster.write(vec![buy(1)]).await;
-    wait_until("the successor lags", || lag_entries(&node.view.raft_metrics(), successor.id) == Some(1)).await;
+    cluster.outrun_first().await;
 
     let mut transfer = pin!(node.transfers.transfer_to(successor.id, TransferCause::Request));
     during(transfer.as_mut(), wait_until("the transfer starts", || !cluster.transfer_events().is_empty())).await;
@@ -54,17 +81,16 @@ async fn a_transfer_stops_trades_waits_for_the_log_and_ends_when_the_successor_l
     assert_eq!(cluster.transfer_events(), [EventDetails::transferring(1, TransferCause::Request)]);
 }
 
-#[tokio::test]
-async fn a_transfer_fails_if_the_successor_is_far_slower_or_an_election_intervenes() {
-    let cluster = Cluster::with_successors().await;
+async fn a_transfer_fails_if_the_successor_is_far_slower_or_an_election_intervenes(cluster: &Cluster) {
     let node = &cluster.node;
     let successor = &cluster.followers[0];
+    let earlier = cluster.transfer_events().len();
     let start = || node.transfers.transfer_to(successor.id, TransferCause::Request);
     *successor.peers.sync_time.lock() = Duration::from_millis(2 * HOUR_MS);
     cluster.wait_for_statuses().await;
     let reason = "replica 1 cannot take over: its disk takes 7200000 ms per fsync";
     assert_eq!(in_time(start()).await, failed(reason));
-    assert_eq!(cluster.transfer_events(), [EventDetails::TransferFailed { reason: reason.into() }]);
+    assert_eq!(cluster.transfer_events()[earlier..], [EventDetails::TransferFailed { reason: reason.into() }]);
 
     // The successor responds in the old term, but the transfer notices that only in the new one.
     *successor.peers.sync_time.lock() = WAIT_MAX;
@@ -78,20 +104,18 @@ async fn a_transfer_fails_if_the_successor_is_far_slower_or_an_election_interven
     // This replica wins an election while it waits for a successor that never gets the whole log.
     cluster.lead_again().await;
     cluster.wait_for_statuses().await;
-    successor.respond_to(RespondsTo::Heartbeats);
-    cluster.write(vec![buy(1)]).await;
-    wait_until("the successor lags", || lag_entries(&node.view.raft_metrics(), successor.id) == Some(1)).await;
+    cluster.outrun_first().await;
     let mut transfer = pin!(start());
-    during(transfer.as_mut(), wait_until("the transfer starts", || cluster.transfer_events().len() == 3)).await;
+    during(transfer.as_mut(), wait_until("the transfer starts", || cluster.transfer_events().len() == earlier + 3))
+        .await;
     cluster.lead_again().await;
     assert_eq!(in_time(transfer).await, failed("replica 1 did not take over; replica 9 was elected instead"));
     assert_eq!(cluster.successor_in_raft().await, None, "the new term is not given away");
 }
 
-#[tokio::test]
-async fn a_stopping_leader_asks_a_fit_follower_that_responds_and_accepts_any_successor() {
-    let cluster = Cluster::with_successors().await;
+async fn a_stopping_leader_asks_a_fit_follower_that_responds_and_accepts_any_successor(cluster: &Cluster) {
     let Replica { transfers, log, frontends, events, .. } = &*cluster.replica;
+    let earlier = cluster.transfer_events().len();
     let deaf = Transfers {
         view: cluster.view_with(|config| config.raft.leader_silence_ms = 0),
         log: log.clone(),
@@ -108,27 +132,9 @@ async fn a_stopping_leader_asks_a_fit_follower_that_responds_and_accepts_any_suc
     assert_eq!(in_time(transfers.transfer_leadership(TransferCause::Stop)).await, Ok(()));
     let reason = "replica 1 did not take over; replica 2 was elected instead".into();
     let one_attempt = [EventDetails::transferring(1, TransferCause::Stop), EventDetails::TransferFailed { reason }];
-    assert_eq!(cluster.transfer_events(), one_attempt);
+    assert_eq!(cluster.transfer_events()[earlier..], one_attempt);
 
     cluster.be_deposed().await;
     assert_eq!(transfers.transfer_leadership(TransferCause::Stop).await, Ok(()), "a follower has nothing to hand over");
-    assert_eq!(cluster.transfer_events(), one_attempt);
-}
-
-#[tokio::test]
-async fn only_a_voter_that_hears_its_leader_offers_to_lead() {
-    let cluster = Cluster::start(0).await;
-    let Replica { transfers, frontends, .. } = &*cluster.replica;
-    let leader = cluster.start_fake(1).await;
-    let offers = || {
-        transfers.offer_to_lead();
-        frontends.is_avoided(leader.id, Instant::now())
-    };
-    cluster.be_led_among(&[(1, leader.address)], &[1, LEADER]).await;
-    assert!(!offers(), "the leader has not connected");
-    cluster.be_led_among(&[(1, leader.address)], &[1]).await;
-    let _link = cluster.hear_from_first().await;
-    assert!(!offers(), "it is a learner");
-    cluster.be_led_among(&[(1, leader.address)], &[1, LEADER]).await;
-    assert!(offers());
+    assert_eq!(cluster.transfer_events()[earlier..], one_attempt);
 }

@@ -9,10 +9,23 @@ use bazaar_protocol::{
 use futures::{FutureExt, poll};
 
 use super::{scenes::refusing_port, *};
-use crate::{leadership::view::PROMOTE_LAG_ENTRIES_MAX, state_machine::condition::STALL_MAX};
+use crate::{
+    leadership::{
+        heartbeats::{Heartbeats, Observation, Silence},
+        view::PROMOTE_LAG_ENTRIES_MAX,
+    },
+    raft::types::RaftMetrics,
+    state_machine::condition::STALL_MAX,
+};
+
+/// A replica that has offered to take over from replica 1 remembers that frontends cannot reach that one.
+fn offers_to_lead(cluster: &Cluster) -> bool {
+    cluster.replica.transfers.offer_to_lead();
+    cluster.replica.frontends.is_avoided(RaftId::initial(1), Instant::now())
+}
 
 #[tokio::test]
-async fn a_follower_shows_only_a_leader_that_it_hears_and_says_whether_one_can_be_elected() {
+async fn a_follower_counts_only_on_a_leader_that_it_hears_and_says_whether_one_can_be_elected() {
     let cluster = Cluster::start(0).await;
     let view = &cluster.node.view;
     let (_port, down) = refusing_port();
@@ -39,15 +52,40 @@ async fn a_follower_shows_only_a_leader_that_it_hears_and_says_whether_one_can_b
         || cluster.events_where(|it| matches!(it, EventDetails::QuorumLost | EventDetails::QuorumBack)).pop();
     wait_until("the loss is recorded", || last_change() == Some(EventDetails::QuorumLost)).await;
     wait_until("it would lead in silence", || !view.sends_heartbeats()).await;
+    assert!(!offers_to_lead(&cluster), "it does not hear its leader");
 
+    cluster.be_led_among(&others, &[1, 2, 3]).await;
     let _link = cluster.hear_from_first().await;
+    assert!(!offers_to_lead(&cluster), "it is a learner");
+    cluster.be_led_among(&others, &[1, 2, 3, LEADER]).await;
+    assert!(offers_to_lead(&cluster));
     assert_eq!((view.members().leader, view.why_no_progress(Role::Follower)), (Some(1), None));
     wait_until("a leader counts as a quorum", || last_change() == Some(EventDetails::QuorumBack)).await;
 }
 
 #[tokio::test]
-async fn a_leader_does_not_count_on_followers_that_are_silent_or_store_nothing() {
+async fn a_leader_judges_its_followers_by_their_responses() {
     let cluster = Cluster::with_successors().await;
+    only_an_uncommitted_entry_can_silence_a_leader(&cluster);
+    a_leader_does_not_count_on_followers_that_are_silent_or_store_nothing(&cluster);
+    only_a_new_heartbeat_proves_that_a_follower_responds_and_a_silent_leader_sends_none(&cluster).await;
+}
+
+fn only_an_uncommitted_entry_can_silence_a_leader(cluster: &Cluster) {
+    let Replica { view, log, .. } = &*cluster.replica;
+    let idle = view.raft_metrics();
+    let busy = RaftMetrics { last_log_index: idle.last_log_index.map(|index| index + 1), ..idle.clone() };
+    let following = RaftMetrics { replication: None, ..busy.clone() };
+    let much_later = |report| {
+        let seen = Observation::of(view, log, &report);
+        let mut heartbeats = Heartbeats::default();
+        assert_eq!(heartbeats.why_silent(&seen, Instant::now()), None);
+        heartbeats.why_silent(&seen, Instant::now() + Duration::from_millis(HOUR_MS))
+    };
+    assert_eq!([idle, busy, following].map(much_later), [None, Some(Silence::NoProgress), None]);
+}
+
+fn a_leader_does_not_count_on_followers_that_are_silent_or_store_nothing(cluster: &Cluster) {
     let report = cluster.node.view.raft_metrics();
     let [first, second] = [1, 2].map(RaftId::initial);
     let long_ago = Instant::now() - 2 * STALL_MAX;
@@ -96,6 +134,26 @@ async fn a_leader_does_not_count_on_followers_that_are_silent_or_store_nothing()
     }
     *cluster.replica.condition.room.lock() = Room::Reserve;
     assert_eq!(view.why_not_working(&report, view.raft_id()).as_deref(), Some("replica 9's disk is full"));
+    *cluster.replica.condition.room.lock() = Room::Enough;
+}
+
+async fn only_a_new_heartbeat_proves_that_a_follower_responds_and_a_silent_leader_sends_none(cluster: &Cluster) {
+    let view = &cluster.node.view;
+    let follower = &cluster.followers[0];
+    assert!(view.responds_within(WAIT_MAX, follower.id).await);
+    // Without the allowance for a slow disk, the wait below is short.
+    *follower.peers.sync_time.lock() = Duration::ZERO;
+    cluster.wait_for_statuses().await;
+    follower.respond_to(RespondsTo::Nothing);
+    assert!(!view.responds_within(Duration::ZERO, follower.id).await);
+    assert!(view.responds_within(Duration::ZERO, view.raft_id()).await);
+
+    for sends in [false, true] {
+        view.raft.runtime_config().heartbeat(sends);
+        let wanted = view.peers.heartbeat_wanted.notified();
+        assert!(poll!(pin!(view.responds_within(WAIT_MAX, follower.id))).is_pending());
+        assert_eq!(wanted.now_or_never().is_some(), sends);
+    }
 }
 
 #[tokio::test]
@@ -115,22 +173,4 @@ async fn only_a_leader_shows_a_refused_snapshot_and_only_for_a_member_that_is_fa
     }
     cluster.be_led_among(&[(1, learner.address)], &[1, LEADER]).await;
     assert_eq!(problem(), None);
-}
-
-#[tokio::test]
-async fn only_a_new_heartbeat_proves_that_a_follower_responds_and_a_silent_leader_sends_none() {
-    let cluster = Cluster::start(2).await;
-    let view = &cluster.node.view;
-    let follower = &cluster.followers[0];
-    assert!(view.responds_within(WAIT_MAX, follower.id).await);
-    follower.respond_to(RespondsTo::Nothing);
-    assert!(!view.responds_within(Duration::ZERO, follower.id).await);
-    assert!(view.responds_within(Duration::ZERO, view.raft_id()).await);
-
-    for sends in [false, true] {
-        view.raft.runtime_config().heartbeat(sends);
-        let wanted = view.peers.heartbeat_wanted.notified();
-        assert!(poll!(pin!(view.responds_within(WAIT_MAX, follower.id))).is_pending());
-        assert_eq!(wanted.now_or_never().is_some(), sends);
-    }
 }
