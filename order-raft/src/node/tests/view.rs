@@ -27,6 +27,7 @@ fn offers_to_lead(cluster: &Cluster) -> bool {
 #[tokio::test]
 async fn a_follower_counts_only_on_a_leader_that_it_hears_and_says_whether_one_can_be_elected() {
     let cluster = Cluster::start(0).await;
+    only_a_leader_shows_a_refused_snapshot_and_only_for_a_member_that_is_far_behind(&cluster).await;
     let view = &cluster.node.view;
     let (_port, down) = refusing_port();
     let up = cluster.start_fake(2).await;
@@ -156,9 +157,7 @@ async fn only_a_new_heartbeat_proves_that_a_follower_responds_and_a_silent_leade
     }
 }
 
-#[tokio::test]
-async fn only_a_leader_shows_a_refused_snapshot_and_only_for_a_member_that_is_far_behind() {
-    let cluster = Cluster::start(0).await;
+async fn only_a_leader_shows_a_refused_snapshot_and_only_for_a_member_that_is_far_behind(cluster: &Cluster) {
     let view = cluster.view_with(|_| {});
     let learner = cluster.add_learner(RaftId::initial(1)).await;
     learner.respond_to(RespondsTo::Heartbeats);
