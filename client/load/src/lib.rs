@@ -284,25 +284,4 @@ pub async fn measure(
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_host_header_has_no_user_name() {
-        for (url, expected) in [("http://user:p%40ss@h", "h:80"), ("http://user:pw@[::1]:8080", "[::1]:8080")] {
-            assert_eq!(Target::new(url, &Connector::default()).unwrap().headers[HOST], expected, "{url}");
-        }
-    }
-
-    #[test]
-    fn only_what_was_accepted_counts_as_an_operation() {
-        let mut results = Measurement::default();
-        let refusal = br#"{"error":{"code":503,"message":"m","kind":"no_leader"}}"#;
-        let refused = successful(Response::builder().status(503).body(refusal[..].into()).unwrap());
-        for turn in [Ok(Turn::Lookup), Ok(Turn::Wrote { accepted: 5, rejected: 2 }), refused.map(|_| Turn::WRITE)] {
-            results.add(&turn, Duration::from_millis(1));
-        }
-        assert_eq!((results.operations, results.latencies.count(), results.lookup_latencies.count()), (6, 2, 1));
-        assert_eq!(results.errors, [("rejected in a batch".into(), 2), ("status 503 no_leader".into(), 1)].into());
-    }
-}
+mod tests;

@@ -66,3 +66,25 @@ pub async fn timed<T>(latencies: &mut Latencies, request: impl Future<Output = T
     latencies.record(start.elapsed().max(Duration::from_micros(1)));
     response
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn only_a_repeated_request_gets_a_table_of_latencies() {
+        let mut latencies = Latencies::default();
+        assert_eq!(timed(&mut latencies, async { 7 }).await, 7);
+        assert_eq!((latencies.count(), Repeated::of(&latencies)), (1, None));
+        timed(&mut latencies, async {}).await;
+        assert_eq!(Repeated::of(&latencies).unwrap().count, 2);
+
+        let latency =
+            LatencySummary { p50_ms: 0.5, p90_ms: 0.9, p99_ms: 1.0, p999_ms: 2.0, mean_ms: 0.7, max_ms: 3.126 };
+        let table = " REQUESTS  P50 MS  P90 MS  P99 MS  MAX MS\n 2         0.50    0.90    1.00    3.13";
+        assert_eq!(
+            with_repeats("main".into(), Some(&Repeated { count: 2, latency }), false),
+            format!("main\n\n{table}")
+        );
+    }
+}

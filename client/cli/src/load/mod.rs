@@ -45,6 +45,8 @@ pub mod record;
 pub mod report;
 pub mod stats;
 pub mod table;
+#[cfg(test)]
+mod tests;
 mod trader;
 
 use std::{

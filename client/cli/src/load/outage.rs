@@ -56,6 +56,9 @@ mod tests {
             ("one request times out", 0, &[(30, 40)], true),
             ("another client has had a response meanwhile", 35, &[(30, 40)], false),
             ("requests are refused for a while", 0, &[(30, 30), (35, 35)], false),
+            ("an older request fails later", 0, &[(35, 35), (30, 40)], true),
+            ("the retries end one backoff early", 0, &[(30, 39)], true),
+            ("the retries end earlier still", 0, &[(30, 38)], false),
             ("requests are refused for a whole timeout", 0, &[(30, 30), (35, 35), (40, 40)], true),
         ] {
             let mut outage = Outage::default();
@@ -70,7 +73,7 @@ mod tests {
         let origin = Instant::now();
         let at = |second| origin + Duration::from_secs(second);
         let mut outage = Outage::default();
-        assert_eq!([0, 2, 4].map(|now| outage.should_announce(at(0), at(now))), [false, true, false]);
+        assert_eq!([0, 1, 4].map(|now| outage.should_announce(at(0), at(now))), [false, true, false]);
         outage.end(at(5));
         assert_eq!([5, 7].map(|now| outage.should_announce(at(0), at(now))), [false, true]);
     }

@@ -263,6 +263,7 @@ mod tests {
         let text = good.to_text(false);
         assert!(text.lines().any(|line| line == "stale reads: 0"), "{text}");
         assert!(text.lines().any(|line| line == "mismatches: 0"), "{text}");
+        assert!(!text.contains("interrupted") && !text.contains("unverified"), "{text}");
     }
 
     #[test]
@@ -302,5 +303,69 @@ mod tests {
         assert_eq!(report.longest_pause(203.0..=210.0), Some((206.0, 290.0)));
         assert_eq!(report.longest_pause(250.0..=291.0), Some((206.0, 290.0)));
         assert_eq!(report.longest_pause(0.0..=1.0), None);
+        assert_eq!(report.longest_pause(200.0..=206.0), Some((200.0, 206.0)));
+    }
+
+    #[test]
+    fn the_text_has_every_count_and_the_keys_of_undecided_trades() {
+        let key = IdempotencyKey::new("k-1").unwrap();
+        let mut report = report(|report| {
+            (report.iterations, report.interrupted) = (9, true);
+            report.cache = CacheCounts { hit: 1, miss: 2, bypass: 3 };
+            (report.accepted, report.rejected, report.replayed) = (6, 5, 4);
+            (report.unverified, report.stale_reads, report.mismatches) = (1, 7, 8);
+            report.undecided.insert(key.clone());
+        });
+        let sent = Attempted { result: Ok(()), retries: 2, elapsed: Duration::from_millis(1) };
+        report.add(Request::Trade, &sent, Duration::from_millis(500));
+        report.fail(Request::Trade, "cannot trade A".into());
+        let expected = format!(
+            " REQUEST     COUNT  FAILED  RETRIES  P50 MS  P90 MS  P99 MS  MAX MS
+ lookup      0      0       0        0.00    0.00    0.00    0.00
+ trade       1      1       2        1.00    1.00    1.00    1.00
+ order read  0      0       0        0.00    0.00    0.00    0.00
+
+9 of 10 lookups in 0.5 s; 2 lookups and trades per second, interrupted
+cache: 1 hits, 2 misses, 3 bypassed
+trades: 6 accepted, 5 rejected, 4 replayed
+! cannot trade A
+! trade outcome unknown; look it up with: {}
+unverified orders: 1
+stale reads: 7
+mismatches: 8",
+            hint::command("order").arguments("--key k-1")
+        );
+        assert_eq!(report.to_text(false), expected);
+    }
+
+    #[test]
+    fn only_the_first_problems_are_described_but_all_are_counted() {
+        let mut report = LoadReport::default();
+        (0..=PROBLEMS_MAX).for_each(|number| report.fail(Request::Lookup, number.to_string()));
+        assert_eq!(report.problems, Vec::from_iter((0..PROBLEMS_MAX).map(|number| number.to_string())));
+        assert_eq!(report.failed(), PROBLEMS_MAX as u64 + 1);
+    }
+
+    #[test]
+    fn an_outage_does_not_hide_a_wrong_response() {
+        for (mismatches, stale_reads, exit, part) in [
+            (0, 0, Exit::Unavailable, "stopped without verifying 2 acknowledged orders"),
+            (1, 0, Exit::Failed, "found 1 lost or changed order, 2 unreadable orders;"),
+            (0, 1, Exit::Failed, "found 2 unreadable orders, 1 stale read;"),
+        ] {
+            let report = LoadReport { gave_up: true, unverified: 2, mismatches, stale_reads, ..LoadReport::default() };
+            let problem = anyhow::Error::from(report.problem_summary().unwrap());
+            assert!(Exit::of(&problem) == exit && problem.to_string().contains(part), "{problem:?}");
+        }
+    }
+
+    #[test]
+    fn a_timeline_has_the_slowest_request_that_ended_in_each_step() {
+        let mut report = LoadReport::default();
+        for (took_ms, ended_ms) in [(250, 300), (125, 349), (125, 350)] {
+            let sent = Attempted { result: Ok(()), retries: 0, elapsed: Duration::from_millis(took_ms) };
+            report.add(Request::Trade, &sent, Duration::from_millis(ended_ms));
+        }
+        assert_eq!(report.timelines, [(Request::Trade, [(6, 250.0), (7, 125.0)].into())].into());
     }
 }

@@ -302,6 +302,7 @@ mod tests {
         assert!(seen.lookup(name, 5));
         assert!(!seen.trade(name, 5));
         assert!(seen.trade(name, 7));
+        assert!(!seen.trade(name, 3));
         assert!(!seen.lookup(name, 6));
     }
 }

@@ -179,3 +179,35 @@ async fn until_stalled(successes: &Cell<u64>, announce: impl Fn()) {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use futures::FutureExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_period_with_a_success_is_not_a_stall() {
+        let successes = Cell::new(0);
+        let mut stalled = pin!(until_stalled(&successes, || panic!("a stall was announced")));
+        assert!(stalled.as_mut().now_or_never().is_none());
+        successes.set(1);
+        tokio::time::sleep(SILENCE_MAX).await;
+        assert!(stalled.now_or_never().is_none());
+    }
+
+    #[test]
+    fn the_text_has_one_row_and_a_line_for_each_kind_of_error() {
+        let latency = LatencySummary { p50_ms: 0.5, p90_ms: 0.9, p99_ms: 1.0, p999_ms: 2.0, mean_ms: 0.7, max_ms: 3.0 };
+        let errors = [("status 503 no_leader".into(), 4), ("timeout".into(), 1)].into();
+        let report =
+            BenchReport { kind: Kind::Mixed, connections: 8, operations: 99, rate_per_s: 9.9, latency, errors };
+        let expected = " KIND   CONNECTIONS  RATE/S  P50 MS  P90 MS  P99 MS  MAX MS  OPERATIONS  ERRORS
+ mixed  8            10      0.50    0.90    1.00    3.00    99          5
+4 x status 503 no_leader
+1 x timeout";
+        assert_eq!(report.to_text(false), expected);
+    }
+}

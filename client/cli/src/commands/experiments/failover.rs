@@ -381,7 +381,71 @@ impl Experiment<'_> {
 
 #[cfg(test)]
 mod tests {
+    use bazaar_protocol::status::failover::{Action, Step};
+
     use super::*;
+    use crate::output::verdicts::Row;
+
+    /// A round in which replica 3 leads at first. If it is the victim, it is isolated `total_ms` after the fault.
+    fn round(victim: ReplicaId, total_ms: f64, longest_pause_ms: f64) -> Round {
+        let steps = (victim == 3).then_some(Step { at: total_ms, replica: 3, action: Action::Isolated, log: None });
+        let timelines = [(Request::Lookup, [(0, 1.0), (19, 2.0)].into()), (Request::Trade, [(10, total_ms)].into())];
+        Round {
+            victim,
+            leader: 3,
+            successor: if victim == 3 { 2 } else { 3 },
+            total_ms,
+            steps: election::lines(steps.as_slice(), 0.0),
+            longest_pause_ms,
+            fault_window_s: (0.25, 0.75),
+            failed: 0,
+            clients: LoadReport { accepted: 40, timelines: timelines.into(), ..LoadReport::default() },
+        }
+    }
+
+    fn report(rounds: Vec<Round>) -> FailoverReport {
+        let comparison = CheckReport::new(vec![Row::pass("a", "1")]);
+        FailoverReport { how: How::Isolate, rounds, median_ms: 30.0, max_ms: 90.0, failed: 1, comparison }
+    }
+
+    #[test]
+    fn the_text_explains_the_slowest_election_and_pauses_that_had_another_cause() {
+        let mut rounds = vec![round(3, 20.0, 700.0), round(3, 30.0, 30.0), round(1, 90.0, 95.0)];
+        rounds[2].failed = 1;
+        rounds[2].clients.problems.push(format!("{} end", "x".repeat(75)));
+        let expected = format!(
+            " VICTIM  FROM  TO  PAUSE MS  TRADES  ERRORS
+ 3       3     2   20.0      40      0
+ 3       3     2   30.0      40      0
+ 1       3     3   90.0      40      1
+round 1 had a longer pause of 700.0 ms, which was not the failover
+
+the slowest failover, in round 2, counted from the fault:
+   30 ms  replica 3 was isolated from the other replicas
+
+ RESULT  CHECK  DETAILS
+ PASS    a      1
+ok
+! {}
+  end
+
+trades were interrupted for 30.0 ms (median), at most 90.0 ms; 1 error",
+            "x".repeat(75)
+        );
+        assert_eq!(report(rounds).to_text(false), expected);
+    }
+
+    #[test]
+    fn a_chart_puts_each_round_after_the_last_lookup_of_the_one_before() {
+        let line = Series { name: "trade", points: vec![(0.5, 20.0), (1.5, 90.0)] };
+        let x_label = "seconds; in the shaded periods, the named replica was out of service";
+        let mut expected = Chart::new("Slowest trade in each 50 ms".into(), x_label, "latency (ms)", vec![line]);
+        expected.periods = vec![
+            Period { label: "leader 3".into(), from: 0.25, to: 0.75 },
+            Period { label: "follower 1".into(), from: 1.25, to: 1.75 },
+        ];
+        assert_eq!(report(vec![round(3, 20.0, 20.0), round(1, 90.0, 90.0)]).chart(Request::Trade), expected);
+    }
 
     #[test]
     fn a_stall_after_the_election_is_not_taken_for_the_failover() {
@@ -398,19 +462,5 @@ mod tests {
         let (total_ms, longest_ms) = pauses(&clients, 100.0..=1_200.0, Some(&failover)).unwrap();
         assert_eq!((total_ms, longest_ms), (20.0, 700.0));
         assert_eq!(pauses(&clients, 100.0..=1_200.0, None).unwrap().0, 700.0);
-
-        let round = Round {
-            victim: 3,
-            leader: 3,
-            successor: 2,
-            total_ms,
-            steps: Vec::new(),
-            longest_pause_ms: longest_ms,
-            fault_window_s: (0.1, 1.2),
-            failed: 0,
-            clients,
-        };
-        let table = results_table([round.row()], false);
-        assert!(table.lines().all(|line| line.len() <= COLUMNS), "{table}");
     }
 }

@@ -267,6 +267,47 @@ mod tests {
             text.lines().map(words).filter(|words| words.first().is_some_and(|it| it == "trade")).collect();
         assert_eq!(trades.len(), 2, "{text}");
         assert_eq!(trades[1][..6], ["trade", "20", "cache", "off", "-", "1"], "{text}");
-        assert!(!trades[1][6].contains('('), "{text}");
+        assert_eq!(trades[1].len(), 9, "{text}");
+    }
+
+    /// Three repeats at 20 %, whose figures all differ.
+    fn repeated() -> SweepReport {
+        let spread = |median| Spread { median, min: median - 1.0, max: median + 1.0 };
+        let latencies = RequestLatencies { count: 6, mean_ms: spread(2.0), p50_ms: spread(4.0), p99_ms: spread(8.0) };
+        let point = Point {
+            probability_percent: 20,
+            cache: Cache::On,
+            hits_percent: spread(50.0),
+            run_ms: spread(70.0),
+            retries: 0,
+            latencies: [(Request::Lookup, latencies)].into(),
+        };
+        SweepReport { clients: 5, requests: 2, repeats: 3, seed: 1, processors: 4, points: vec![point] }
+    }
+
+    #[test]
+    fn repeated_measurements_are_printed_with_their_ranges() {
+        let expected = " REQUEST  TRADES %  CACHE     HITS %  COUNT  MEAN MS           P50 MS            P99 MS
+ lookup   20        cache on  50.0    6      2.00 (1.00-3.00)  4.00 (3.00-5.00)  8.00 (7.00-9.00)
+
+ TRADES %  CACHE     WHOLE RUN MS
+ 20        cache on  70 (69-71)
+
+5 clients, 2 lookups per measurement, median (and range) of 3 measurements per point, 4 processors";
+        assert_eq!(repeated().to_text(false), expected);
+    }
+
+    #[test]
+    fn the_charts_show_the_medians() {
+        let chart = |title: &str, y_label, median| {
+            let line = Series { name: "cache on", points: vec![(20.0, median)] };
+            Chart::new(title.into(), "probability of a trade after a lookup (%)", y_label, vec![line])
+        };
+        let charts =
+            [chart("Mean per lookup", "latency (ms)", 2.0), chart("99th percentile per lookup", "latency (ms)", 8.0)];
+        let title = "Latency by probability of a trade: lookup";
+        assert_eq!(repeated().latency_charts(Request::Lookup), svg_file(title, &charts));
+        let title = "Time of a run by probability of a trade";
+        assert_eq!(repeated().run_chart(), svg_file(title, &[chart("Whole run", "time (ms)", 70.0)]));
     }
 }
