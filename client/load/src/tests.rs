@@ -1,4 +1,7 @@
-use std::{cell::Cell, sync::mpsc};
+use std::{
+    cell::{Cell, OnceCell},
+    sync::mpsc,
+};
 
 use serde_json::{Value, json};
 use tokio::{
@@ -132,4 +135,18 @@ async fn a_run_reports_every_turn_and_backs_off_after_a_failure() {
     // A slow machine only sends fewer.
     assert!(sent <= 3, "{sent} requests");
     assert_eq!([failures.get(), results.errors.values().sum(), results.operations], [sent, sent, 0]);
+}
+
+#[tokio::test]
+async fn a_client_does_not_pause_after_a_success() {
+    let (target, _seen) = serve("200 OK", "").await;
+    // The runtime has one thread, so a task can run only if the client waits for something.
+    let task = OnceCell::new();
+    let has_waited = Cell::new(false);
+    let take_turn = async |_: &mut Client<'_>| {
+        has_waited.set(task.get_or_init(|| tokio::spawn(async {})).is_finished());
+        Ok(Turn::Lookup)
+    };
+    measure(&target, 1, 2 * FAILURE_PAUSE, take_turn).await;
+    assert!(!has_waited.get());
 }

@@ -102,7 +102,7 @@ async fn the_tour_prints_commands_that_work_when_pasted() {
     for part in [
         "\nThis tour shows how",
         "\n  order 1: bought 3 -x at 15.99, key tour-0\n",
-        "\nBoth requests returned order 1.",
+        "(duplicate key; original order\n    shown)\n\nBoth requests returned order 1.",
         "\n   INDEX  TERM  STATE      KIND    CONTENT\n",
         "\n== 2 of 7: Find the trade in the log\n",
         "\nEntry 1 created order 1, and 3 of 3 replicas have it.",
@@ -134,6 +134,7 @@ async fn a_violated_guarantee_does_not_end_the_tour_but_fails_it() {
     let (story, results) = shown.split_once("\n== Results\n").unwrap();
     assert!(story.contains("\n$ bazaar --url ") && story.contains(" buy BoarCo 3 --key tour-0\n"), "{shown}");
     assert!(story.contains("FAIL    digests are equal") && story.ends_with("\nSome checks failed.\n"), "{shown}");
+    assert!(story.contains("\n   PASS    replicas are reachable    "), "the table has lost its columns: {shown}");
     let expected = "\
 FAIL  a retry does not trade twice: the trade is order 2, its retry is order 2
 FAIL  lookups include all acknowledged trades: the trade created version 3, a lookup returned version 2
