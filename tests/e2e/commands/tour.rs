@@ -1,9 +1,10 @@
 //! `bazaar tour` and `bazaar failover`.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     fs::{self, File},
     io::Write,
+    path::PathBuf,
     process::{Command, Stdio},
 };
 
@@ -16,9 +17,23 @@ use bazaar_harness::{
     wait::POLL_INTERVAL,
     wait_until,
 };
+use regex::{Captures, Regex};
 use serde_json::Value;
 
 use crate::commands::local_cluster::Local;
+
+/// What the tour prints, in the form that [`follow_outline`] reads.
+const OUTLINE: &str = include_str!("tour.txt");
+/// Where the tour waits even if the page is not full, and what it suggests at the end.
+const PAUSES: &str = "
+    so the second one buys nothing. Press Enter
+    while four clients are trading. Press Enter
+    So the winner has all committed entries. Press Enter
+    and compact the logs. Press Enter
+    retry with the same key. Press Enter
+    exist exactly once. Press Enter
+    == What to try next Inject faults from the dashboard
+";
 
 fn bazaar(cluster: &Local, arguments: &[&str]) -> Command {
     let mut command = Command::new(binary("bazaar"));
@@ -40,6 +55,26 @@ fn interrupt(command: &Running) -> Result<()> {
     send_signal(command.child.id(), "INT")
 }
 
+/// Checks that the `transcript` has the lines of the `outline` in their order, however it wraps them. `{name}` stands for
+/// a number or an id, which must be the same wherever the name appears. The line that introduces a name may have it
+/// only once. Returns these values.
+fn follow_outline(transcript: &str, outline: &str) -> Result<BTreeMap<String, String>> {
+    let placeholder = Regex::new(r"\\\{([a-z_]+)\\\}")?;
+    let words = transcript.split_whitespace().collect::<Vec<_>>().join(" ");
+    let mut rest = words.as_str();
+    let mut values = BTreeMap::<String, String>::new();
+    for line in outline.lines().map(str::trim).filter(|line| !line.is_empty()) {
+        let value = |name: &Captures<'_>| {
+            values.get(&name[1]).map_or_else(|| format!("(?<{}>[0-9a-f]+)", &name[1]), String::clone)
+        };
+        let pattern = Regex::new(&placeholder.replace_all(&regex::escape(line), value))?;
+        let found = pattern.captures(rest).with_context(|| format!("'{line}' is missing: {values:?}\n{transcript}"))?;
+        values.extend(pattern.capture_names().flatten().map(|name| (name.to_owned(), found[name].to_owned())));
+        rest = &rest[found.get_match().end()..];
+    }
+    Ok(values)
+}
+
 #[test]
 fn all_checks_of_the_tour_pass_and_the_cluster_is_healthy_afterwards() -> Result<()> {
     let cluster = Local::start()?;
@@ -49,25 +84,25 @@ fn all_checks_of_the_tour_pass_and_the_cluster_is_healthy_afterwards() -> Result
     let guarantees = report["guarantees"].as_array().context("no guarantees in the report")?;
     ensure!(report["ok"] == true && guarantees.len() == 10, "{report}");
     ensure!(guarantees.iter().all(|guarantee| guarantee["passed"] == true), "{report}");
-    for expected in [
-        "1 of 7",
-        "7 of 7",
-        "voted for replica",
-        "isolated replica-",
-        "conflicting",
-        "removed uncommitted entr",
-        "confirms that it leads term",
-        "by replaying entries",
-        "installed a snapshot up to entry",
-        "killed replica-",
-        "restarted replica-",
-        " buy demo-",
-        "duplicate key",
-        "heartbeats",
-        " uncommitted ",
-        "acknowledged orders",
-    ] {
-        ensure!(progress.contains(expected), "'{expected}' is missing in:\n{progress}");
+    let config = format!(" --config {}", cluster.prepared.config().display());
+    check_reason(&progress, &format!("\n$ bazaar{config} buy demo-"))?;
+    let transcript = progress.replace(&config, "").replace(&format!(" --data {}", cluster.data().display()), "");
+    let values = follow_outline(&transcript.replace(&binary("bazaar").display().to_string(), "bazaar"), OUTLINE)?;
+    for (one, other) in [("leader", "follower"), ("cut", "heir")] {
+        ensure!(values[one] != values[other], "{values:?}");
+    }
+    ensure!(values["succeeded"].parse::<u64>()? >= 400, "200 trades precede the crash, and 200 follow it: {values:?}");
+    ensure!(!progress.contains("\n  waiting for "), "{progress}");
+    // On a busy machine, the leader can miss its majority before the trade of chapter 6 arrives.
+    if !progress.contains("The leader had already noticed") {
+        let outline = "
+            == 6 of 7
+            log --replica {leader} --after {index} --limit 1
+            uncommitted trades buy 2 demo-
+            This entry has not reached a majority
+            log --replica {leader} --after {index} --limit 1
+        ";
+        follow_outline(&progress, outline)?;
     }
     // The follower that restores the quorum has missed the entry that was waiting for it.
     let restored = progress.split("This entry has not reached a majority").nth(1).unwrap_or_default();
@@ -91,7 +126,8 @@ async fn every_page_of_the_tour_fits_a_terminal_of_80_by_24() -> Result<()> {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     let Finished { status, out, .. } = tour.finish()?;
-    ensure!(status.success() && out.contains("== What to try next"), "{status}\n{out}");
+    ensure!(status.success(), "{status}\n{out}");
+    follow_outline(&out, PAUSES)?;
     // The number of rows must not depend on where the checkout and the temporary directory are.
     let out = out.replace(&binary("bazaar").display().to_string(), "bazaar");
     let out = out.replace(&cluster.prepared.directory().display().to_string(), ".");
@@ -146,6 +182,21 @@ async fn in_another_kind_of_cluster_the_user_kills_and_starts_the_replicas() -> 
     ensure!(status.success() && !out.contains("FAIL"), "{status}\n{out}\n{err}");
     // The leader, and then a majority.
     ensure!(done == 6, "{done} requests:\n{out}");
+    let outline = "
+        Now kill replica {id} in another terminal
+        docker compose kill order-{id} sudo systemctl stop bazaar-order-raft@{id}
+        replica {id} is down
+        Now start replica {id} in another terminal
+        docker compose start order-{id} sudo systemctl start bazaar-order-raft@{id}
+        replica {id} is up
+        0 ms replica {id} restarted
+        gets the leader's snapshot instead.
+        == 5 of 7: Partition the network
+        Skipped: only the replicas of 'bazaar cluster' can be isolated.
+        == What to try next Replay this tour's elections
+    ";
+    follow_outline(&out, outline)?;
+    ensure!(!out.lines().any(|line| line.starts_with("$ ") && line.contains(" cluster ")), "{out}");
     Ok(())
 }
 
@@ -180,8 +231,8 @@ fn without_a_cluster_the_tour_explains_how_to_start_one() -> Result<()> {
     Ok(())
 }
 
-#[test]
-fn every_kind_of_failover_has_its_own_fault_and_causes_no_errors() -> Result<()> {
+#[tokio::test]
+async fn every_kind_of_failover_has_its_own_fault_and_causes_no_errors() -> Result<()> {
     let cluster = Local::start()?;
     cluster.succeeds(&["isolate", "1"])?;
     let Finished { status, err, .. } = run(bazaar(&cluster, &["failover"]))?;
@@ -243,9 +294,34 @@ fn every_kind_of_failover_has_its_own_fault_and_causes_no_errors() -> Result<()>
     ensure!(fs::read_to_string(results.join("failover.svg"))?.matches(">leader ").count() == 4);
     cluster.wait_healthy()?;
     stocks_are_untouched(&cluster)?;
-    let Finished { status, err, .. } = run(bazaar(&cluster, &["failover", "--how=transfer", "--all-stocks"]))?;
-    ensure!(status.success() && stocks_are_untouched(&cluster).is_err(), "no existing stock was traded: {err}");
+    ensure!(records_file(&cluster).is_none(), "a successful run has kept its records");
+
+    let Finished { status, out, err } = failover_with_a_lost_order(&cluster).await?;
+    ensure!(status.code() == Some(1) && err.contains("some checks failed"), "{status}: {err}");
+    check_reason(&out, "FAIL    no acknowledged order is lost")?;
+    ensure!(records_file(&cluster).is_some(), "a failed run has deleted its records");
+    ensure!(stocks_are_untouched(&cluster).is_err(), "no existing stock was traded: {err}");
     Ok(())
+}
+
+/// The file in which a failover records its acknowledged orders.
+fn records_file(cluster: &Local) -> Option<PathBuf> {
+    let mut files = fs::read_dir(cluster.data()).ok()?.flatten();
+    files.find(|file| file.file_name().to_string_lossy().starts_with("failover-")).map(|file| file.path())
+}
+
+/// Runs a failover on the existing stocks, and adds an order to its records that the cluster does not have.
+async fn failover_with_a_lost_order(cluster: &Local) -> Result<Finished> {
+    // The victim's restart needs this lock, and the records are checked after it.
+    let lock = File::open(cluster.data().join("run/lock"))?;
+    lock.lock()?;
+    let arguments = ["failover", "--victim", "follower", "--clients", "2", "--all-stocks"];
+    let failover = Running::start(&mut bazaar(cluster, &arguments))?;
+    let records = wait_until("the clients start", || async { records_file(cluster) }).await?;
+    let lost = r#"{"number":999999999,"name":"A","type":"buy","quantity":1,"stock_version":2,"key":"k"}"#;
+    File::options().append(true).open(records)?.write_all(format!("{lost}\n").as_bytes())?;
+    drop(lock);
+    failover.finish()
 }
 
 /// Runs a failover during which some trades fail, because its stock is closed.

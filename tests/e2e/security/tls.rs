@@ -137,6 +137,8 @@ async fn operators_and_experiments_need_a_token_with_the_right_scope() -> Result
     let bench =
         ["bench", "--duration-s", "1", "--warm-up-s", "0", "--connections", "4", "--stock", "New", "--token", "shop"];
     cluster.run_bazaar("bench", &bench).await?;
+    cluster.run_refused(&["workload", "--stock", "New", "--token", "guest"], 5, "lacks the scope 'trade'").await?;
+    cluster.run_bazaar("lookups", &["workload", "--requests", "1", "--prob", "0", "--token", "guest"]).await?;
     // The tour adds its own stock, which only an admin may do.
     cluster.run_refused(&["tour", "--yes", "--token", "till"], 5, "lacks the scope 'admin'").await?;
     cluster.run_bazaar("tour", &["tour", "--yes", "--token", "owner"]).await?;
