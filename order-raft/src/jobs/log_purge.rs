@@ -270,7 +270,7 @@ mod tests {
 
         // A compaction waits for a follower that is catching up. A forced purge spares only a snapshot transfer.
         let purger = keeping(0);
-        cluster.hold_entries_to(0);
+        cluster.stall(0);
         let last = cluster.write(Vec::new()).await.log_index;
         purger.start_snapshot().await.unwrap();
         let is_ready = || {

@@ -63,7 +63,7 @@ async fn a_replica_measures_the_disks_and_clocks_of_its_fastest_quorum() {
 
     round([Duration::ZERO; 2]).await;
     assert_eq!(*peers.quorum_sync_time.lock(), *peers.sync_time.lock(), "a leader also waits for its own disk");
-    cluster.be_deposed().await;
+    cluster.depose().await;
     wait_until("it no longer claims to lead", || peers.leads_term.lock().is_none() && gate.term().is_none()).await;
 }
 

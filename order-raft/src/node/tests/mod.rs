@@ -277,12 +277,13 @@ impl Cluster {
         self.followers[follower].respond_to(RespondsTo::Heartbeats);
     }
 
-    /// Lets Raft learn that replica 1, which has never connected to this replica, leads in the next term.
-    pub(crate) async fn depose(&self) {
+    /// Lets Raft learn that replica 1, which has never connected to this replica, leads in the next term. Returns its vote.
+    pub(crate) async fn depose(&self) -> Vote {
         let vote = Vote::new_committed(self.node.status().term + 1, RaftId::initial(1));
         let heartbeat = AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
         in_time(self.node.view.raft.append_entries(heartbeat)).await.unwrap().unwrap();
         wait_until("the replica follows", || self.node.status().leader == Some(1)).await;
+        vote
     }
 
     /// Releases the entries up to `index`.

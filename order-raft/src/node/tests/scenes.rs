@@ -50,11 +50,6 @@ impl Cluster {
         &self.followers[follower].peers
     }
 
-    /// From now on, the follower at this zero-based index acknowledges only heartbeats.
-    pub(crate) fn hold_entries_to(&self, follower: usize) {
-        self.followers[follower].respond_to(RespondsTo::Heartbeats);
-    }
-
     /// Waits until all followers respond and have the whole log, and the leader knows their current status.
     pub(crate) async fn wait_for_statuses(&self) {
         let view = &self.node.view;
@@ -102,20 +97,10 @@ impl Cluster {
         Some(error.forward_to_leader()?.leader_id?.replica)
     }
 
-    /// Replica 1 starts the next term, but opens no link. Returns its vote.
-    pub(crate) async fn be_deposed(&self) -> Vote {
-        let view = &self.node.view;
-        let vote = Vote::new_committed(view.status().term + 1, RaftId::initial(1));
-        let heartbeat = AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
-        in_time(view.raft.append_entries(heartbeat)).await.unwrap().unwrap();
-        wait_until("the replica follows", || view.status().leader == Some(1)).await;
-        vote
-    }
-
     /// Wins a later term, which is the only way to end a transfer.
     pub(crate) async fn lead_again(&self) {
         let view = &self.node.view;
-        let request = TransferLeaderRequest::new(self.be_deposed().await, view.raft_id(), None);
+        let request = TransferLeaderRequest::new(self.depose().await, view.raft_id(), None);
         let _ = in_time(view.raft.handle_transfer_leader(request)).await.unwrap();
         wait_until("the replica leads again", || self.node.admit().is_ok()).await;
     }
@@ -132,7 +117,7 @@ impl Cluster {
         let members = BTreeMap::from_iter(members.map(|(id, peers)| (RaftId::initial(id), member(peers))));
         let membership = Membership::new(vec![voters.iter().copied().map(RaftId::initial).collect()], members).unwrap();
 
-        let vote = self.be_deposed().await;
+        let vote = self.depose().await;
         let prev_log_id = self.replica.log.bounds().last;
         let log_id = log_id(vote.leader_id.term, prev_log_id.unwrap().index + 1);
         let entries = vec![Entry { log_id, payload: EntryPayload::Membership(membership) }];

@@ -34,7 +34,7 @@ impl Cluster {
     async fn outrun_first(&self) {
         let view = &self.node.view;
         let id = self.followers[0].id;
-        self.hold_entries_to(0);
+        self.stall(0);
         self.write(Vec::new()).await;
         let lags = || lag_entries(&view.raft_metrics(), id) == Some(1) && view.peers.get(id).status().is_some();
         wait_until("the follower lags", lags).await;
@@ -98,7 +98,7 @@ async fn a_transfer_fails_if_the_successor_is_far_slower_or_an_election_interven
     let mut transfer = pin!(start());
     assert!(poll!(transfer.as_mut()).is_pending());
     assert!(node.view.responds_within(WAIT_MAX, successor.id).await);
-    cluster.be_deposed().await;
+    cluster.depose().await;
     assert_eq!(in_time(transfer).await, failed("replica 1 cannot take over: an election took place in the meantime"));
 
     // This replica wins an election while it waits for a successor that never gets the whole log.
@@ -134,7 +134,7 @@ async fn a_stopping_leader_asks_a_fit_follower_that_responds_and_accepts_any_suc
     let one_attempt = [EventDetails::transferring(1, TransferCause::Stop), EventDetails::TransferFailed { reason }];
     assert_eq!(cluster.transfer_events()[earlier..], one_attempt);
 
-    cluster.be_deposed().await;
+    cluster.depose().await;
     assert_eq!(transfers.transfer_leadership(TransferCause::Stop).await, Ok(()), "a follower has nothing to hand over");
     assert_eq!(cluster.transfer_events()[earlier..], one_attempt);
 }
