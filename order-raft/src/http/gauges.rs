@@ -96,7 +96,7 @@ mod tests {
     use super::{Replica, update};
     use crate::{
         metrics::tests::Gauges,
-        node::tests::{Cluster, LEADER, buy, in_time, wait_until},
+        node::tests::{Cluster, LEADER, buy, wait_until},
         raft::fault::Fault,
         state_machine::tests::{key, trade},
     };
@@ -138,7 +138,8 @@ mod tests {
         };
         let first = command((1..=7).map(buy).chain([Operation::Basket(hold)]).collect());
         let snapshot = cluster.write_command(&first).await.log_index;
-        in_time(replica.purger.compact_log()).await.unwrap();
+        replica.purger.start_snapshot().await.unwrap();
+        wait_until("the snapshot is built", || replica.view.raft_metrics().snapshot.is_some()).await;
         let applied = cluster.write_command(&command(Vec::new())).await.log_index as f64;
         let healthy = [
             ("is_leader", 1.0),

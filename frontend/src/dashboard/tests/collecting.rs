@@ -25,7 +25,9 @@ fn stop(cluster: &Cluster, id: ReplicaId) {
 async fn a_view_has_every_replica_in_order_and_the_leader_is_asked_last() {
     let (cluster, mut collector) = Cluster::start(true).await;
     let view = cluster.view(&mut collector, None).await;
-    assert_eq!(cluster.world.lock().asked[4..], [3, 3]);
+    // A request from an attempt that has timed out can come first.
+    let asked = cluster.world.lock().asked.clone();
+    assert!(asked.ends_with(&[3, 3]), "{asked:?}");
     let shown = Vec::from_iter(view.replicas.iter().map(|it| (it.id, it.current().map(|raft| raft.id), it.is_member)));
     assert_eq!(shown, VOTERS.map(|id| (id, Some(id), true)));
     assert_eq!((view.leader, view.route, view.catalog_problem), (Some(3), Some(3), None));

@@ -54,6 +54,8 @@ async fn one_link_too_many_is_refused() {
     let hello = PeerHello { from: FIRST, to: SERVER_ID, kind: LinkKind::Control };
     let error = dialer.dial(hello, Some(&CLUSTER.parse().unwrap())).await.map(drop).unwrap_err().to_string();
     assert!(error.contains("too many peers are connected"), "{error}");
+    let error = server.client().await.append_entries(append(1), option()).await.unwrap_err().to_string();
+    assert!(error.contains("too many peers are connected"), "{error}");
 }
 
 #[tokio::test]
