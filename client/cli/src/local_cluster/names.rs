@@ -198,6 +198,12 @@ mod tests {
 
     const CONFIG: &str = include_str!("../../../../config/cluster.toml");
 
+    #[test]
+    fn a_verb_is_printed_as_its_subcommand() {
+        let verbs = [Verb::Kill, Verb::Pause, Verb::Resume, Verb::Stop, Verb::Restart, Verb::Isolate, Verb::Heal];
+        assert_eq!(verbs.map(|verb| verb.to_string()).join(" "), "kill pause resume stop restart isolate heal");
+    }
+
     fn listener(process: Name, name: &str, address: &str) -> Listener {
         Listener { process, name: name.into(), address: address.parse().unwrap() }
     }

@@ -120,6 +120,14 @@ async fn an_import_refuses_an_unknown_field_and_a_time_without_a_zone() {
 }
 
 #[tokio::test]
+async fn a_column_for_on_hand_is_read_as_the_quantity() {
+    let fake = Fake::start().await;
+    ended(&import(&fake, "name,price,Shelf\nNewCo,1,7\n", &["--column", "on_hand=Shelf"]).await, 0, "");
+    let state = fake.state();
+    assert_eq!(state.stocks.values().find(|stock| stock.name.as_str() == "NewCo").unwrap().quantity, 7);
+}
+
+#[tokio::test]
 async fn the_command_that_an_import_suggests_keeps_the_columns() {
     let fake = Fake::start().await;
     fake.make_orders(1);

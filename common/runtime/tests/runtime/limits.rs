@@ -366,6 +366,23 @@ async fn a_stopping_listener_refuses_new_connections_while_it_finishes_requests(
 }
 
 #[tokio::test]
+async fn a_stopping_listener_returns_only_when_a_slow_request_has_finished() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+    let (stop, finished) = (CancellationToken::new(), CancellationToken::new());
+    let tokens = (stop.clone(), finished.clone());
+    let slow = move || async move {
+        tokens.0.cancel();
+        tokio::time::sleep(Duration::from_millis(300)).await;
+        tokens.1.cancel();
+    };
+    client.write_all(b"POST /slow HTTP/1.1\r\nhost: x\r\n\r\n").await.unwrap();
+    let limits = HttpLimits { shutdown_grace: Duration::ZERO, ..HttpLimits::default() };
+    timeout(TIMEOUT, serve(listener, Router::new().route("/slow", post(slow)), limits, stop)).await.unwrap().unwrap();
+    assert!(finished.is_cancelled(), "the process would exit during the request");
+}
+
+#[tokio::test]
 async fn a_stopping_listener_serves_one_more_request_on_each_open_connection() {
     const REQUEST: &[u8] = b"GET /routed HTTP/1.1\r\nhost: x\r\n\r\n";
     let listening = listening(HttpLimits { shutdown_grace: TIMEOUT * 2, ..HttpLimits::default() }).await;

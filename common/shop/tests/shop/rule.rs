@@ -223,6 +223,13 @@ fn invalid_prices_are_rejected() {
 }
 
 #[test]
+fn no_part_of_a_name_climbs_out_of_its_path() {
+    for name in ["../a", "a/../b", "a../"] {
+        assert_eq!(StockName::new(name).unwrap_err().to_string(), "stock name must not contain '../'");
+    }
+}
+
+#[test]
 fn invalid_keys_are_rejected() {
     assert!(IdempotencyKey::new(&"k".repeat(255)).is_ok());
     for text in [String::new(), "k".repeat(256), "a\nb".into(), "ü".into(), "\u{7f}".into()] {

@@ -41,6 +41,8 @@ async fn a_view_has_every_replica_in_order_and_the_leader_is_asked_last() {
 #[tokio::test]
 async fn an_unreachable_replica_keeps_its_log_and_its_newest_events_until_it_returns_empty() {
     let (cluster, mut collector) = Cluster::start(true).await;
+    // The replica must keep what its last view showed, not its first.
+    cluster.view(&mut collector, None).await;
     let event = |index| RaftEvent::new(index, 7, EventDetails::Snapshot { index });
     let events = Vec::from_iter((0..=EVENTS_KEPT_MAX as u64).map(event));
     cluster.replica(1).events.clone_from(&events);
