@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[tokio::test]
-    #[cfg_attr(not(target_os = "linux"), ignore = "reads the environment of a shell")]
+    #[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "reads the environment of a shell")]
     async fn a_start_waits_for_a_replica_that_can_become_ready_by_itself() {
         let stage = Stage::with(&[Replica(1), Replica(2)]).await;
         let empty = Health::new(2, Role::Joining);
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[tokio::test]
-    #[cfg_attr(not(target_os = "linux"), ignore = "reads the environment of a shell")]
+    #[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "reads the environment of a shell")]
     async fn a_start_does_not_wait_for_processes_that_are_stopped_or_paused() {
         let mut stage = Stage::with(&[Replica(2)]).await;
         let no_catalog = ApiError::new(ErrorKind::CatalogUnavailable, "");
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[tokio::test]
-    #[cfg_attr(not(target_os = "linux"), ignore = "reads the environment of a shell")]
+    #[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "reads the environment of a shell")]
     async fn even_the_first_start_does_not_wait_for_the_frontend_of_another_cluster() {
         let stage = Stage::with(&[Catalog]).await;
         for (name, id, expected) in

@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[tokio::test]
-    #[cfg_attr(not(target_os = "linux"), ignore = "reads the environment of a shell")]
+    #[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "reads the environment of a shell")]
     async fn a_port_may_be_in_use_only_by_the_process_that_is_replaced() {
         let taken = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = taken.local_addr().unwrap().port();
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[tokio::test]
-    #[cfg_attr(not(target_os = "linux"), ignore = "waits for the end of a named pipe")]
+    #[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "waits for the end of a named pipe")]
     async fn a_server_that_cannot_be_recorded_is_not_left_running() {
         let stage = Stage::new().await;
         let directory = &stage.cluster.directory;

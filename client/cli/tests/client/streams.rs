@@ -214,7 +214,7 @@ async fn a_workload_names_its_undecided_keys_when_it_gives_up_or_is_forced_to_ex
 }
 
 #[tokio::test]
-#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
+#[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "needs /proc")]
 async fn under_nohup_a_waiting_trade_still_ignores_a_hangup() {
     let fake = Fake::start().await;
     fake.state().is_silent = true;

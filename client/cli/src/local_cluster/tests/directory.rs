@@ -167,7 +167,7 @@ async fn the_token_is_chosen_once_and_only_the_owner_can_read_it() {
 }
 
 #[tokio::test]
-#[cfg_attr(not(target_os = "linux"), ignore = "reads the environment of a shell")]
+#[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "reads the environment of a shell")]
 async fn a_directory_owns_the_processes_of_its_earlier_path_but_not_those_of_its_original() {
     let mut stage = Stage::new().await;
     let directory = stage.cluster.directory.clone();
@@ -187,7 +187,7 @@ async fn a_directory_owns_the_processes_of_its_earlier_path_but_not_those_of_its
 }
 
 #[tokio::test]
-#[cfg_attr(not(target_os = "linux"), ignore = "reads the environment of a shell")]
+#[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "reads the environment of a shell")]
 async fn a_stop_removes_the_pid_file_unless_it_names_a_successor() {
     let mut stage = Stage::new().await;
     let directory = stage.cluster.directory.clone();
@@ -200,7 +200,7 @@ async fn a_stop_removes_the_pid_file_unless_it_names_a_successor() {
 }
 
 #[tokio::test]
-#[cfg_attr(not(target_os = "linux"), ignore = "reads the environment of a shell")]
+#[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "reads the environment of a shell")]
 async fn processes_stop_in_the_reverse_order_of_their_start_and_the_leader_last() {
     let names = [Name::Replica(1), Name::Replica(2), Name::Replica(3), Name::Catalog, Name::Frontend(1)];
     let stage = Stage::with(&names).await;

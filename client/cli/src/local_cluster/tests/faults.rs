@@ -34,7 +34,7 @@ async fn faults(stage: &Stage) -> Vec<String> {
 }
 
 #[tokio::test]
-#[cfg_attr(not(target_os = "linux"), ignore = "reads the environment of a shell")]
+#[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "reads the environment of a shell")]
 async fn an_undo_for_the_leader_means_the_replica_that_needs_it() {
     let stage = Stage::with(&REPLICAS).await;
     let meant = async |replies: [Reply; 3]| {
@@ -57,7 +57,7 @@ async fn an_undo_for_the_leader_means_the_replica_that_needs_it() {
 }
 
 #[tokio::test]
-#[cfg_attr(not(target_os = "linux"), ignore = "reads the environment of a shell")]
+#[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "reads the environment of a shell")]
 async fn a_running_replica_is_asked_at_its_old_address_and_a_stopped_one_at_the_configured_one() {
     let stage = Stage::with(&[Replica(2)]).await;
     let file = stage.cluster.context.config_path();
@@ -71,7 +71,7 @@ async fn a_running_replica_is_asked_at_its_old_address_and_a_stopped_one_at_the_
 }
 
 #[tokio::test]
-#[cfg_attr(not(target_os = "linux"), ignore = "reads the environment of a shell")]
+#[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "reads the environment of a shell")]
 async fn the_search_for_the_leader_outlasts_an_election() {
     let stage = Stage::with(&[Catalog]).await;
     stage.reply(1, [DOWN]);
@@ -85,7 +85,7 @@ async fn the_search_for_the_leader_outlasts_an_election() {
 }
 
 #[tokio::test]
-#[cfg_attr(not(target_os = "linux"), ignore = "reads the environment of a shell")]
+#[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "reads the environment of a shell")]
 async fn a_replica_is_isolated_only_if_it_can_confirm_that() {
     let stage = Stage::with(&REPLICAS).await;
     let isolate = async |id| stage.cluster.act(Verb::Isolate, Replica(id)).await;
@@ -103,7 +103,7 @@ async fn a_replica_is_isolated_only_if_it_can_confirm_that() {
 }
 
 #[tokio::test]
-#[cfg_attr(not(target_os = "linux"), ignore = "reads the environment of a shell")]
+#[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "reads the environment of a shell")]
 async fn healing_signals_only_the_replicas_that_may_be_isolated() {
     let stage = Stage::with(&[&REPLICAS[..], &[Catalog]].concat()).await;
     stage.reply(1, [DOWN]);
@@ -123,7 +123,7 @@ async fn healing_signals_only_the_replicas_that_may_be_isolated() {
 }
 
 #[tokio::test]
-#[cfg_attr(not(target_os = "linux"), ignore = "reads the environment of a shell")]
+#[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "reads the environment of a shell")]
 async fn only_a_stop_waits_for_the_lock_and_only_a_paused_replica_returns() {
     let stage = Stage::with(&[Replica(1), Replica(2)]).await;
     let cluster = &stage.cluster;
@@ -140,7 +140,7 @@ async fn only_a_stop_waits_for_the_lock_and_only_a_paused_replica_returns() {
 }
 
 #[tokio::test]
-#[cfg_attr(not(target_os = "linux"), ignore = "reads the environment of a shell")]
+#[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "reads the environment of a shell")]
 async fn an_experiment_needs_each_replica_awake() {
     let stage = Stage::with(&REPLICAS).await;
     let replicas = stage.cluster.replicas().unwrap();
@@ -151,7 +151,7 @@ async fn an_experiment_needs_each_replica_awake() {
 }
 
 #[tokio::test]
-#[cfg_attr(not(target_os = "linux"), ignore = "reads the environment of a shell")]
+#[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "reads the environment of a shell")]
 async fn the_guard_undoes_each_fault_once() {
     let stage = Stage::with(&REPLICAS).await;
     let guard = FaultGuard::new(stage.cluster.clone());
@@ -171,7 +171,7 @@ async fn the_guard_undoes_each_fault_once() {
 
 /// A replica would record a pause that never happened.
 #[tokio::test]
-#[cfg_attr(not(target_os = "linux"), ignore = "reads the environment of a shell")]
+#[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "reads the environment of a shell")]
 async fn a_stop_sends_no_sigcont_to_a_process_that_is_awake() {
     let mut stage = Stage::new().await;
     let script = r#"trap '' TERM; trap 'echo resumed >>"$1"' CONT; echo; read line; :"#;

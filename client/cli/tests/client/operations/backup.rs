@@ -143,7 +143,7 @@ async fn a_series_deletes_only_backups_whose_orders_are_in_the_new_one() {
 }
 
 #[tokio::test]
-#[cfg_attr(not(target_os = "linux"), ignore = "needs the terminals of Linux")]
+#[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "needs the terminals of Linux")]
 async fn a_backup_is_not_written_to_a_terminal() {
     let cluster = Scripted::start().await;
     for line in ["backup -", "recover missing --to -"] {

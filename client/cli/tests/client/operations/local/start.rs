@@ -14,7 +14,7 @@ use crate::{
 };
 
 #[tokio::test]
-#[cfg_attr(not(target_os = "linux"), ignore = "reads the environment of a shell")]
+#[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "reads the environment of a shell")]
 async fn a_start_waits_until_the_cluster_trades_and_says_where_to_find_it() {
     let local = Local::with(&ALL).await;
     let frontend = &local.scripted.frontend;
@@ -47,7 +47,7 @@ async fn a_start_waits_until_the_cluster_trades_and_says_where_to_find_it() {
 }
 
 #[tokio::test]
-#[cfg_attr(not(target_os = "linux"), ignore = "reads the environment of a shell")]
+#[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "reads the environment of a shell")]
 async fn a_frontend_that_other_machines_can_reach_gets_no_token_in_its_url() {
     let mut local = Local::with(&ALL[..4]).await;
     let (port, admin) = (local.config.frontend.public.port(), local.config.frontend.admin);
@@ -58,7 +58,7 @@ async fn a_frontend_that_other_machines_can_reach_gets_no_token_in_its_url() {
 }
 
 #[tokio::test]
-#[cfg_attr(not(target_os = "linux"), ignore = "reads the environment of a shell")]
+#[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "reads the environment of a shell")]
 async fn a_start_names_a_paused_process_once_and_fails_without_a_majority() {
     let local = Local::with(&ALL).await;
     // The leader's events show that a pause has caused no election.
@@ -77,7 +77,7 @@ async fn a_start_names_a_paused_process_once_and_fails_without_a_majority() {
 }
 
 #[tokio::test]
-#[cfg_attr(not(target_os = "linux"), ignore = "reads the environment of a shell")]
+#[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "reads the environment of a shell")]
 async fn a_start_counts_a_running_frontend_that_no_start_has_recorded() {
     let mut local = Local::with(&ALL).await;
     let fake = &local.scripted.fake;
@@ -88,7 +88,7 @@ async fn a_start_counts_a_running_frontend_that_no_start_has_recorded() {
 }
 
 #[tokio::test]
-#[cfg_attr(not(target_os = "linux"), ignore = "reads the environment of a shell")]
+#[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "reads the environment of a shell")]
 async fn a_process_that_cannot_be_launched_is_reported_and_the_others_keep_running() {
     let mut local = Local::with(&ALL).await;
     // These ports refuse connections and pass for free, but no other test gets them.
@@ -115,7 +115,7 @@ async fn a_process_that_cannot_be_launched_is_reported_and_the_others_keep_runni
 }
 
 #[tokio::test]
-#[cfg_attr(not(target_os = "linux"), ignore = "reads the environment of a shell")]
+#[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "reads the environment of a shell")]
 async fn a_start_refuses_to_mix_processes_with_and_without_tls() {
     let mut local = Local::with(&ALL[..4]).await;
     let mut label = local.label("frontend");
@@ -134,7 +134,7 @@ async fn a_start_refuses_to_mix_processes_with_and_without_tls() {
 }
 
 #[tokio::test]
-#[cfg_attr(not(target_os = "linux"), ignore = "reads the environment of a shell")]
+#[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "reads the environment of a shell")]
 async fn a_start_renews_the_certificates_of_a_secure_cluster_only_if_it_has_something_to_start() {
     let mut local = Local::with(&[]).await;
     // So each start ends after its preparations.
@@ -155,7 +155,7 @@ async fn a_start_renews_the_certificates_of_a_secure_cluster_only_if_it_has_some
 }
 
 #[tokio::test]
-#[cfg_attr(not(target_os = "linux"), ignore = "reads the environment of a shell")]
+#[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "reads the environment of a shell")]
 async fn only_the_first_start_takes_a_lone_note_of_corruption_for_a_stray_one() {
     let local = Local::with(&[]).await;
     // So each start ends after its preparations.
@@ -171,7 +171,7 @@ async fn only_the_first_start_takes_a_lone_note_of_corruption_for_a_stray_one() 
 }
 
 #[tokio::test]
-#[cfg_attr(not(target_os = "linux"), ignore = "reads the environment of a shell")]
+#[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "reads the environment of a shell")]
 async fn a_restart_replaces_every_process_and_appends_to_its_log() {
     let mut local = Local::with(&ALL).await;
     fs::write(local.data.join("log/catalog.log"), "earlier\n").unwrap();

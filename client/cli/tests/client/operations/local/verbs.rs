@@ -31,7 +31,7 @@ fn changes(local: &Local) -> Vec<Value> {
 }
 
 #[tokio::test]
-#[cfg_attr(not(target_os = "linux"), ignore = "reads the environment of a shell")]
+#[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "reads the environment of a shell")]
 async fn a_replica_that_could_not_come_back_is_not_stopped() {
     let mut local = Local::with(&["replica-1"]).await;
     allow_replacement(&local);
@@ -63,7 +63,7 @@ async fn a_replica_that_could_not_come_back_is_not_stopped() {
 }
 
 #[tokio::test]
-#[cfg_attr(not(target_os = "linux"), ignore = "reads the environment of a shell")]
+#[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "reads the environment of a shell")]
 async fn a_replica_that_was_started_by_hand_keeps_its_data() {
     let mut local = Local::with(&["replica-1"]).await;
     allow_replacement(&local);
@@ -82,7 +82,7 @@ async fn a_replica_that_was_started_by_hand_keeps_its_data() {
 }
 
 #[tokio::test]
-#[cfg_attr(not(target_os = "linux"), ignore = "reads the environment of a shell")]
+#[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "reads the environment of a shell")]
 async fn what_responds_at_the_addresses_of_a_stopped_cluster_is_its_own_only_if_it_is_a_waiting_frontend() {
     let local = Local::with(&[]).await;
     // Only the admin listener is asked, because the public one may have a certificate from another CA.
@@ -95,7 +95,7 @@ async fn what_responds_at_the_addresses_of_a_stopped_cluster_is_its_own_only_if_
 }
 
 #[tokio::test]
-#[cfg_attr(not(target_os = "linux"), ignore = "reads the environment of a shell")]
+#[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "reads the environment of a shell")]
 async fn a_replacement_ends_if_its_replica_exits_and_continues_once_that_is_empty() {
     let mut local = Local::with(&ALL).await;
     allow_replacement(&local);
@@ -119,7 +119,7 @@ async fn a_replacement_ends_if_its_replica_exits_and_continues_once_that_is_empt
 }
 
 #[tokio::test]
-#[cfg_attr(not(target_os = "linux"), ignore = "reads the environment of a shell")]
+#[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "reads the environment of a shell")]
 async fn compacting_skips_replicas_without_a_log_and_reports_the_successes_beside_a_failure() {
     let local = Local::with(&["catalog"]).await;
     let [first, second, third] = &local.scripted.replicas;
@@ -142,7 +142,7 @@ async fn compacting_skips_replicas_without_a_log_and_reports_the_successes_besid
 }
 
 #[tokio::test]
-#[cfg_attr(not(target_os = "linux"), ignore = "reads the environment of a shell")]
+#[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "reads the environment of a shell")]
 async fn killing_the_last_process_asks_nobody_about_an_election() {
     let local = Local::with(&["replica-1"]).await;
     let expected = format!("killed replica-1 (pid {})\n", local.children[0].id().unwrap());
@@ -150,7 +150,7 @@ async fn killing_the_last_process_asks_nobody_about_an_election() {
 }
 
 #[tokio::test]
-#[cfg_attr(not(target_os = "linux"), ignore = "reads the environment of a shell")]
+#[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "reads the environment of a shell")]
 async fn healing_lists_the_catch_ups_of_all_replicas_in_the_order_of_time() {
     let local = Local::with(&ALL).await;
     // Only events after the start of the command count.
@@ -174,7 +174,7 @@ async fn healing_lists_the_catch_ups_of_all_replicas_in_the_order_of_time() {
 }
 
 #[tokio::test]
-#[cfg_attr(not(target_os = "linux"), ignore = "reads the environment of a shell")]
+#[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "reads the environment of a shell")]
 async fn the_hints_of_the_status_name_the_data_directory_unless_it_is_the_default() {
     for is_default in [true, false] {
         let mut local = Local::with(&[]).await;
@@ -192,7 +192,7 @@ async fn the_hints_of_the_status_name_the_data_directory_unless_it_is_the_defaul
 }
 
 #[tokio::test]
-#[cfg_attr(not(target_os = "linux"), ignore = "reads the environment of a shell")]
+#[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "reads the environment of a shell")]
 async fn a_cluster_without_tls_ignores_the_credentials_of_another_in_the_shell() {
     let local = Local::with(&ALL).await;
     let output = in_time(local.command("cluster status").env("BAZAAR_CA", "other.pem").output()).await.unwrap();
