@@ -264,8 +264,7 @@ async fn every_kind_of_failover_has_its_own_fault_and_causes_no_errors() -> Resu
         ensure!(report["ok"] == true && (round["victim"] == round["leader"]) == (victim != "follower"), "{report}");
         ensure!(round["total_ms"].as_f64().is_some_and(|pause_ms| pause_ms > 0.0), "{round}");
         let has_timeline = round["steps"].as_array().is_some_and(|steps| !steps.is_empty());
-        // On a busy machine, the leader can also be elected again.
-        ensure!(has_timeline || round["successor"] == round["leader"], "{round}");
+        ensure!(has_timeline == (round["successor"] != round["leader"]), "{round}");
         let id = round["victim"].as_u64().context("no victim")?;
         let logged = log(id)?.split_off(before[id as usize - 1]);
         ensure!(
@@ -288,8 +287,7 @@ async fn every_kind_of_failover_has_its_own_fault_and_causes_no_errors() -> Resu
     check_reason(&out, "the slowest failover, in round ")?;
     let report: Value = serde_json::from_str(&fs::read_to_string(results.join("failover.json"))?)?;
     let rounds = report["rounds"].as_array().context("no rounds")?;
-    let has_election = |round: &Value| round["steps"].as_array().is_some_and(|steps| !steps.is_empty());
-    ensure!(rounds.len() == 2 && rounds.iter().all(has_election), "{report}");
+    ensure!(rounds.len() == 2 && rounds.iter().all(|round| round["successor"] != round["victim"]), "{report}");
     let orders: u64 = rounds.iter().filter_map(|round| round["clients"]["accepted"].as_u64()).sum();
     check_reason(&out, &format!("all {orders} exist unchanged"))?;
     // Each of the two charts shades each round.
