@@ -128,7 +128,9 @@ impl Context {
     /// The context of `--config FILE`. Unlike [`Self::new`], it leaves the hints of other tests in this process alone.
     #[cfg(test)]
     pub(crate) fn of_file(config: PathBuf) -> Result<Self> {
-        let (output, color, access) = (Format::Json, Colour::Never, AccessArgs::default());
+        let output = Format::Json;
+        let color = Colour::Never;
+        let access = AccessArgs::default();
         let args = GlobalArgs { url: None, config: Some(config.clone()), access, output, color };
         Self::with_config(args, config, Purpose::Files)
     }

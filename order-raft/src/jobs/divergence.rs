@@ -157,7 +157,8 @@ mod tests {
 
     /// A second instance of the job, with its own results.
     fn check_of(cluster: &Cluster) -> DivergenceCheck {
-        let (view, log) = (cluster.replica.view.clone(), cluster.replica.log.clone());
+        let view = cluster.replica.view.clone();
+        let log = cluster.replica.log.clone();
         DivergenceCheck { view, state: cluster.state.clone(), log, comparisons: Arc::default() }
     }
 

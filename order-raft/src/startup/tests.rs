@@ -219,7 +219,9 @@ async fn a_state_that_nobody_can_replace_is_used_again_if_it_opens() {
     list_many(&state, 2, 1);
     state.save().unwrap();
     let replica = Starting::new(data, None).await;
-    let (corrupt, fault, cluster_id) = (replica.corrupt(), Fault::corrupt("why"), "ours".parse().unwrap());
+    let corrupt = replica.corrupt();
+    let fault = Fault::corrupt("why");
+    let cluster_id = "ours".parse().unwrap();
     let purged = LogBounds { purged: Some(log_id(1, 2)), ..LogBounds::default() };
     let (repaired, obstacle) =
         in_time(join(corrupt.replace_state(&fault, &cluster_id, purged), replica.obstacle())).await;
@@ -336,7 +338,8 @@ async fn a_new_replica_names_the_expected_cluster_and_joins_only_once_that_is_du
             let refused = dialer.dial(ClientHello { wants_status: false }, Some(&"lost".parse().unwrap())).await;
             assert!(refused.is_err_and(|error| error.to_string().contains("has not joined a cluster")));
         }
-        let (url, request) = (replica.url("/admin/join"), json!({"cluster_id": "ours"}));
+        let url = replica.url("/admin/join");
+        let request = json!({"cluster_id": "ours"});
         let invite = async || Caller::new().post_json::<JoinReply>(&url, &request, WAIT_MAX).await;
         // The data directory is missing.
         let member =

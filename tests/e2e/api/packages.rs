@@ -133,7 +133,8 @@ async fn the_types_of_the_packages_match_the_description() -> Result<()> {
 #[cfg_attr(not(feature = "npm"), ignore = "needs npm")]
 async fn the_scripts_of_the_dashboard_work_with_a_simulated_api_and_clock() -> Result<()> {
     let cluster = Cluster::start().await?;
-    let (shared, url) = (concat!(env!("CARGO_TARGET_TMPDIR"), "/jsdom"), cluster.url());
+    let shared = concat!(env!("CARGO_TARGET_TMPDIR"), "/jsdom");
+    let url = cluster.url();
     let run = format!(
         r#"cp "$project"/frontend/tests/dashboard/*.js{{,on}} .; tests=$PWD; mkdir -p '{shared}'
         (

@@ -66,7 +66,8 @@ impl Parts {
 
 #[tokio::test]
 async fn a_late_frontend_is_suspended_for_three_leases_unless_it_is_alone_or_commits_are_as_slow() {
-    let ((first, _first), (second, _second)) = (link(hello(1, 1)).await, link(hello(2, 2)).await);
+    let (first, _first) = link(hello(1, 1)).await;
+    let (second, _second) = link(hello(2, 2)).await;
     for (is_alone, commit_seconds, refusals) in [(false, 10, 30), (true, 10, 0), (false, 300, 0)] {
         let mut parts = Parts::new(LEASES);
         parts.frontends.commit_time = Duration::from_secs(commit_seconds);
@@ -85,7 +86,8 @@ async fn a_late_frontend_is_suspended_for_three_leases_unless_it_is_alone_or_com
 
 #[tokio::test]
 async fn a_suspension_survives_a_new_link_and_is_forgotten_with_the_frontend() {
-    let ((first, _first), (second, _second)) = (link(hello(1, 1)).await, link(hello(2, 2)).await);
+    let (first, _first) = link(hello(1, 1)).await;
+    let (second, _second) = link(hello(2, 2)).await;
     let mut parts = Parts::new(LEASES);
     parts.frontends.commit_time = Duration::from_secs(10);
     let slow = parts.connect(hello(1, 1), &first, 0);
@@ -104,7 +106,8 @@ async fn a_suspension_survives_a_new_link_and_is_forgotten_with_the_frontend() {
 
 #[tokio::test]
 async fn a_distant_frontend_gets_no_lease_and_is_reported_unless_everything_is_as_slow() {
-    let ((first, _first), (second, _second)) = (link(hello(1, 1)).await, link(hello(2, 2)).await);
+    let (first, _first) = link(hello(1, 1)).await;
+    let (second, _second) = link(hello(2, 2)).await;
     // For a lease this short, any round trip is too long.
     let mut parts = Parts::new(LeaseConfig { ttl_ms: 0, ..LEASES });
     let cache = parts.connect(hello(1, 1), &first, 0);

@@ -244,7 +244,8 @@ impl Store for Writes {
 #[tokio::test]
 async fn only_what_changes_the_copy_is_stored_and_nothing_after_the_close() {
     let leases = LeaseConfig { ttl_ms: 3, ..LEASES };
-    let (writes, (fatal, _)) = (Arc::new(Writes::default()), mpsc::channel(1));
+    let writes = Arc::new(Writes::default());
+    let (fatal, _) = mpsc::channel(1);
     let mirror = Mirror::new(leases, InventoryCopy::default(), MonotonicTime::ZERO);
     let catalog = Arc::new(Catalog::new(
         mirror,

@@ -48,7 +48,8 @@ async fn a_token_of_one_account_may_skip_an_order_but_not_get_one_twice() {
 #[tokio::test]
 async fn a_backlog_comes_from_pages_only_if_it_exceeds_one_and_the_cursor_is_of_this_cluster() {
     let server = Canned::start().await;
-    let (paged, streamed) = (7, 8);
+    let paged = 7;
+    let streamed = 8;
     server.data("GET /orders", json!([plain(paged)]));
     for (after, end, cluster, first) in [
         ("0", 1_001, "restored-1", paged),

@@ -58,7 +58,8 @@ impl Catalog {
     async fn start(fake: &Fake, accepted: usize, failure: ErrorKind) -> Self {
         let changes = Arc::new(Mutex::new(Vec::new()));
         let gate = Arc::new(tokio::sync::Mutex::new(()));
-        let (seen, open) = (Arc::clone(&changes), Arc::clone(&gate));
+        let seen = Arc::clone(&changes);
+        let open = Arc::clone(&gate);
         let change = post(async move |Json(body): Json<Value>| {
             seen.lock().push((body["action"].clone(), body["name"].clone()));
             drop(open.lock().await);

@@ -149,7 +149,8 @@ async fn a_secure_cluster_keeps_its_ca_and_its_token_until_a_reset() {
         assert_eq!(fs::metadata(cluster.path(name)).unwrap().permissions().mode() & 0o077, 0, "{name}");
     }
     let lasting = || ["ca.pem", "client.token", "tokens.toml"].map(|file| read(file).unwrap());
-    let (first, certificate) = (lasting(), read("catalog.pem"));
+    let first = lasting();
+    let certificate = read("catalog.pem");
 
     // A command for one process issues certificates only if one is missing.
     let replace = async || ended(&cluster.run("replace 1").await, 1, "has no cluster yet; start it first");

@@ -34,7 +34,8 @@ const LATER: u64 = 1 << 50;
 
 /// Three healthy voters, and a fourth replica that has been removed.
 async fn start() -> (Vec<Canned>, Vec<Replica>) {
-    let (mut servers, mut replicas) = (Vec::new(), Vec::new());
+    let mut servers = Vec::new();
+    let mut replicas = Vec::new();
     let caller = Caller::default();
     for id in 1..=4 {
         let server = Canned::start().await;

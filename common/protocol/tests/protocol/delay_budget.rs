@@ -134,7 +134,8 @@ impl Granter {
 
     /// Lets a trade wait this long for the holder. Returns whether that is suspended then.
     fn delay(&mut self, holder: Holder, millis: u64) -> bool {
-        let (delay, now) = (Duration::from_millis(millis), self.wait(millis));
+        let delay = Duration::from_millis(millis);
+        let now = self.wait(millis);
         self.budget.charge(holder, delay, delay, now);
         self.budget.is_suspended()
     }

@@ -385,7 +385,8 @@ mod tests {
             report(&replicas, 1, following(3, 5));
             report(&replicas, 2, following(3, 5));
             replicas.update(|directory| directory.failed(3, CallError::Timeout));
-            let (mut was_unreachable, mut checks_in_a_row) = (Vec::new(), 0);
+            let mut was_unreachable = Vec::new();
+            let mut checks_in_a_row = 0;
             for (check, expected) in expected.into_iter().enumerate() {
                 if check == 4 {
                     replicas.update(|directory| directory.failed(2, CallError::Refused));

@@ -369,7 +369,8 @@ async fn a_stopping_listener_refuses_new_connections_while_it_finishes_requests(
 async fn a_stopping_listener_returns_only_when_a_slow_request_has_finished() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-    let (stop, finished) = (CancellationToken::new(), CancellationToken::new());
+    let stop = CancellationToken::new();
+    let finished = CancellationToken::new();
     let tokens = (stop.clone(), finished.clone());
     let slow = move || async move {
         tokens.0.cancel();

@@ -69,7 +69,8 @@ impl Cluster {
             let world = Arc::clone(&world);
             let routes = Router::new()
                 .route("/{*path}", get(move |request: Request| std::future::ready(respond(id, &world, &request))));
-            let (service, admin) = (serve(routes.clone()).await, serve(routes).await);
+            let service = serve(routes.clone()).await;
+            let admin = serve(routes).await;
             let voter = id != NEWCOMER;
             if voter {
                 text += &format!("[[replica]]\nid = {id}\nservice = '{service}'\nadmin = '{admin}'\n");

@@ -186,7 +186,8 @@ async fn the_follower_deletes_a_snapshot_whose_transfer_is_cancelled() {
 async fn bytes_that_are_sent_again_after_a_broken_link_are_no_sign_of_life() {
     const PASSED_BYTES: u64 = 12_000;
     let follower = TestServer::start(TestPeer::responsive()).await;
-    let (listener, target) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), follower.address);
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let target = follower.address;
     let address = listener.local_addr().unwrap().to_string();
     // Only the start of each connection gets through.
     tokio::spawn(async move {

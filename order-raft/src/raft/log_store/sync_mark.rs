@@ -235,7 +235,8 @@ mod tests {
     }
 
     fn mark_file(file: File, written: SyncMark, synced_at: Instant) -> MarkFile {
-        let (written, synced_at) = (Mutex::new(written), Mutex::new(synced_at));
+        let written = Mutex::new(written);
+        let synced_at = Mutex::new(synced_at);
         MarkFile { file, log: "data/raft".into(), written, synced_at, sync_times: Mutex::default() }
     }
 

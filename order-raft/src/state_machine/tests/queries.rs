@@ -43,7 +43,8 @@ fn a_read_leaves_out_what_is_written_while_it_runs() {
     let shop = Shop::new();
     shop.trade(Buy, 1).unwrap();
     let db = shop.state.flush_db().unwrap();
-    let (snapshot, before) = (db.db().snapshot(), db.position().unwrap());
+    let snapshot = db.db().snapshot();
+    let before = db.position().unwrap();
     shop.trade(Buy, 1).unwrap();
     shop.state.flush_db().unwrap();
     assert_eq!(db.read_in(&snapshot, families::META, store::LAST_APPLIED_KEY).unwrap(), Some(before.clone()));

@@ -83,11 +83,15 @@ impl Stage {
             tokio::spawn(axum::serve(listener, Router::new().route("/health", get(health))).into_future());
             address
         };
-        let (public, internal, admin) = (serve(1).await, serve(1).await, serve(1).await);
+        let public = serve(1).await;
+        let internal = serve(1).await;
+        let admin = serve(1).await;
         let mut text = format!("[frontend]\npublic = '{public}'\ninternal = '{internal}'\nadmin = '{admin}'\n");
         text += &format!("[catalog]\nservice = '{}'\n", serve(1).await);
         for id in 1..=3 {
-            let (service, peers, admin) = (serve(id).await, serve(id).await, serve(id).await);
+            let service = serve(id).await;
+            let peers = serve(id).await;
+            let admin = serve(id).await;
             text += &format!("[[replica]]\nid = {id}\nservice = '{service}'\npeers = '{peers}'\nadmin = '{admin}'\n");
         }
         let root = TempDir::new().unwrap();

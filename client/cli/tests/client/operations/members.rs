@@ -161,7 +161,8 @@ async fn an_interrupted_addition_or_replacement_is_resumed() {
 #[tokio::test]
 async fn a_replica_of_another_cluster_is_added_only_after_it_has_set_its_data_aside() {
     let cluster = Scripted::start().await;
-    let (leader, old) = (cluster.replica(1), cluster.replica(3));
+    let leader = cluster.replica(1);
+    let old = cluster.replica(3);
     for route in ["GET /health", "GET /admin/restore", "GET /admin/bootstrap"] {
         old.amend(route, json!({"cluster_id": OTHER_CLUSTER}));
     }

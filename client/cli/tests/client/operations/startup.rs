@@ -121,7 +121,8 @@ async fn only_a_quorum_decides_between_the_clusters_of_the_replicas() {
 
 #[tokio::test]
 async fn with_a_bundle_a_new_cluster_must_have_a_ready_frontend() {
-    let (new, existing) = (with_empty_replicas().await, Scripted::start().await);
+    let new = with_empty_replicas().await;
+    let existing = Scripted::start().await;
     for (cluster, code, reason) in [(new, 3, "the cluster exists but cannot accept trades yet"), (existing, 0, "")] {
         fs::write(cluster.path("operator.toml"), "").unwrap();
         cluster.frontend.reply("GET /readyz", [Err(ErrorKind::NoLeader)]);

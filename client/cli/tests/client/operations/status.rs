@@ -129,7 +129,8 @@ async fn the_cluster_and_not_the_configuration_says_who_votes() {
 #[tokio::test]
 async fn a_stopped_process_is_named_with_the_way_to_start_it() {
     let cluster = Scripted::start().await;
-    let ((_first, catalog), (_second, frontend)) = (closed_port().await, closed_port().await);
+    let (_first, catalog) = closed_port().await;
+    let (_second, frontend) = closed_port().await;
     cluster.edit_config(&cluster.catalog.address(), &catalog.to_string());
     let own = format!("http://{}", cluster.frontend.address());
     let found = report(&cluster, &format!("status --frontend http://{frontend},{own},http://{frontend}")).await;
@@ -186,7 +187,8 @@ async fn if_the_leader_denies_access_the_known_frontends_are_asked_whether_trade
 #[tokio::test]
 async fn without_access_to_the_replicas_only_a_frontend_that_the_user_named_counts_as_stopped() {
     let cluster = Scripted::start().await;
-    let ((_first, default), (_second, named)) = (closed_port().await, closed_port().await);
+    let (_first, default) = closed_port().await;
+    let (_second, named) = closed_port().await;
     cluster.edit_config(&cluster.frontend.address(), &default.to_string());
     let shown = async |url| {
         let report = report(&cluster, &format!("status --url {url} --frontend http://{named}")).await;

@@ -25,15 +25,20 @@ fn prepare(cluster: &Scripted, bytes: Vec<u8>) -> Arc<Mutex<Vec<String>>> {
     let backup = save(cluster, &bytes);
     let steps = Arc::new(Mutex::new(Vec::new()));
     for (id, replica) in (1..).zip(&cluster.replicas) {
-        let (own, backup, bytes) = (replica.clone(), backup.clone(), bytes.clone());
+        let own = replica.clone();
+        let backup = backup.clone();
+        let bytes = bytes.clone();
         replica.reply(&format!("POST {UPLOAD_PATH}"), [Ok(json!({}))]);
         replica.on(&format!("POST {UPLOAD_PATH}"), move |body| {
             let upload = (body == bytes).then(|| json!({"backup": backup, "incarnation": 10 + id}));
             own.amend("GET /admin/restore", json!({"upload": upload}));
         });
 
-        let (own, steps, first) = (replica.clone(), Arc::clone(&steps), cluster.replica(3).clone());
-        let (frontend, catalog) = (cluster.frontend.clone(), cluster.catalog.clone());
+        let own = replica.clone();
+        let steps = Arc::clone(&steps);
+        let first = cluster.replica(3).clone();
+        let frontend = cluster.frontend.clone();
+        let catalog = cluster.catalog.clone();
         replica.reply(&format!("POST {RESTORE_PATH}"), [Ok(json!({"id": id}))]);
         replica.on(&format!("POST {RESTORE_PATH}"), move |body| {
             let Value::Object(request) = serde_json::from_slice(body).unwrap() else { panic!() };
@@ -118,7 +123,8 @@ async fn a_switch_with_an_unknown_outcome_is_repeated_with_the_same_plan() {
         replica.amend("GET /admin/restore", upload.clone());
     }
     // The first response is not one of ours. The second ends the command.
-    let (first, route) = (cluster.replica(3).clone(), format!("POST {RESTORE_PATH}"));
+    let first = cluster.replica(3).clone();
+    let route = format!("POST {RESTORE_PATH}");
     cluster.replica(3).on(&route.clone(), move |_| first.reply(&route, [Err(ErrorKind::Forbidden)]));
     let output = cluster.run(&format!("restore backup --discard-orders {CLUSTER}")).await;
     ended(&output, 5, "cannot switch replica 3: not permitted");

@@ -50,7 +50,8 @@ async fn a_start_waits_until_the_cluster_trades_and_says_where_to_find_it() {
 #[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "reads the environment of a shell")]
 async fn a_frontend_that_other_machines_can_reach_gets_no_token_in_its_url() {
     let mut local = Local::with(&ALL[..4]).await;
-    let (port, admin) = (local.config.frontend.public.port(), local.config.frontend.admin);
+    let port = local.config.frontend.public.port();
+    let admin = local.config.frontend.admin;
     local.listens("frontend", &format!("public 0.0.0.0:{port}\nadmin {admin}"));
     local.start(local.label("frontend")).await;
     local.scripted.frontend.reply("GET /ui/page.css", [Ok(Value::Null)]);
@@ -178,7 +179,8 @@ async fn a_restart_replaces_every_process_and_appends_to_its_log() {
     let output = local.run("cluster restart").await;
     assert!(output.status.success() && text(&output.stdout).starts_with("the cluster is ready"), "{output:?}");
     assert_eq!(local.alive(), [false; 5]);
-    let (config, data) = (local.data.with_file_name("cluster.toml"), local.data.display());
+    let config = local.data.with_file_name("cluster.toml");
+    let data = local.data.display();
     let config = config.display();
     for (name, expected) in [
         ("replica-2", format!("--id 2 --config {config} --data {data}/replica-2 --allow-isolation\n")),

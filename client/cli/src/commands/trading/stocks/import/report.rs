@@ -110,7 +110,8 @@ mod tests {
         for more in [0, 1] {
             let mut report = ImportReport::default();
             for number in 0..EXPLAINED_MAX + more {
-                let (name, price) = (format!("S{number}").parse().unwrap(), Cents::new(1).unwrap());
+                let name = format!("S{number}").parse().unwrap();
+                let price = Cents::new(1).unwrap();
                 report.other_prices.push(OtherPrice { name, price, price_in_file: price });
                 report.rejected.insert(name, "no".into());
             }
