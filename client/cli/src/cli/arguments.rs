@@ -132,7 +132,8 @@ pub(crate) fn with_global_help_once(tree: Command) -> Command {
 }
 
 fn with_pointer_to_global_help(command: Command) -> Command {
-    let examples = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+    // Without `ansi`, every start of the CLI would search all examples for styles to strip.
+    let examples = command.get_after_help().map(|text| text.ansi().to_string()).unwrap_or_default();
     let text = format!(
         "For global options, such as --url and --output, and for variables, see 'bazaar --help'.\n\n{examples}"
     );

@@ -261,7 +261,7 @@ fn help_template(tree: &clap::Command) -> String {
         text += &format!("\n{header}{heading}:{header:#}\n");
         for command in names.split(' ').filter_map(|name| tree.find_subcommand(name)) {
             let name = command.get_name();
-            text += &format!("  {literal}{name:<13}{literal:#}{}\n", command.get_about().unwrap_or_default());
+            text += &format!("  {literal}{name:<13}{literal:#}{}\n", command.get_about().unwrap_or_default().ansi());
         }
     }
     text + &format!("\n{header}Global options:{header:#}\n{{options}}{{after-help}}")
