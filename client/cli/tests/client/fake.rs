@@ -231,12 +231,16 @@ impl FakeState {
     /// Splits the first page off `items`. Returns it with the cursor of the next page, which is the `field` of its last
     /// item, or null if no item follows.
     fn page(&self, query: &Parameters, field: &str, mut items: impl Iterator<Item = Value>) -> (Vec<Value>, Value) {
-        let limit: usize = query["limit"].parse().unwrap();
-        assert!((1..=PAGE_ORDERS_MAX.min(PAGE_STOCKS_MAX)).contains(&limit), "a frontend rejects the limit {limit}");
-        let mut page: Vec<_> = items.by_ref().take(limit.min(self.page_items_max.unwrap_or(limit))).collect();
+        let mut page: Vec<_> = items.by_ref().take(self.page_size(query)).collect();
         let next = items.next().and(page.last()).map_or(Value::Null, |last| last[field].clone());
         page.retain(|item| item[field].as_u64().is_none_or(|number| !self.filtered.contains(&number)));
         (page, next)
+    }
+
+    fn page_size(&self, query: &Parameters) -> usize {
+        let limit: usize = query["limit"].parse().unwrap();
+        assert!((1..=PAGE_ORDERS_MAX.min(PAGE_STOCKS_MAX)).contains(&limit), "a frontend rejects the limit {limit}");
+        limit.min(self.page_items_max.unwrap_or(limit))
     }
 
     /// The stocks that match the `after` and `prefix` parameters.
@@ -252,19 +256,21 @@ fn number(query: &Parameters, name: &str) -> Option<u64> {
     query.get(name).map(|text| text.parse().unwrap())
 }
 
-async fn stocks(State(state): Shared, query: Parameters) -> Json<Value> {
+async fn stocks(State(state): Shared, query: Parameters) -> Response {
     let state = state.lock();
     if query.contains_key("removed") {
-        let start = state.removed.partition_point(|stock| *stock.name.as_str() <= *query["after"]);
-        let (page, next) = state.page(&query, "name", state.removed[start..].iter().map(|stock| json!(stock)));
-        return Json(json!({"data": page, "next_after": next}));
+        // One test fills the cluster with removed stocks, and JSON values for those would take seconds to build.
+        let rest = &state.removed[state.removed.partition_point(|stock| *stock.name.as_str() <= *query["after"])..];
+        let (page, rest) = rest.split_at(state.page_size(&query).min(rest.len()));
+        let next = json!(rest.first().and(page.last()).map(|stock| stock.name));
+        return format!(r#"{{"data":{},"next_after":{next}}}"#, serde_json::to_string(page).unwrap()).into_response();
     }
     let stocks = state.stocks_of(&query).map(|stock| json!(stock));
     if !query.contains_key("limit") {
-        return Json(json!({"data": stocks.collect::<Vec<_>>()}));
+        return Json(json!({"data": stocks.collect::<Vec<_>>()})).into_response();
     }
     let (page, next) = state.page(&query, "name", stocks);
-    Json(json!({"data": page, "next_after": next}))
+    Json(json!({"data": page, "next_after": next})).into_response()
 }
 
 /// Every account owns one unit of each stock.
