@@ -39,10 +39,20 @@ fn is_server_in_exec(process: &Process) -> bool {
     is_server && process.environ().is_empty() && process.status() != ProcessStatus::Zombie
 }
 
+/// On Linux, the processes whose environment this user can read. Most others are kernel threads and system services,
+/// and one system call excludes each, whereas sysinfo would make dozens.
+fn readable_processes() -> Option<Vec<Pid>> {
+    let entries = fs::read_dir("/proc").ok().filter(|_| cfg!(target_os = "linux"))?;
+    let pids = entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
+    Some(pids.filter(|pid| fs::read_link(format!("/proc/{pid}/exe")).is_ok()).collect())
+}
+
 /// The ids of the processes that may have the environment variable `name`. One pass over all processes is much faster
 /// than asking about each.
 pub(crate) fn candidates_with_variable(name: &str) -> Result<Vec<u32>> {
-    let system = read_processes(ProcessesToUpdate::All, UpdateKind::Always)?;
+    let readable = readable_processes();
+    let which = readable.as_deref().map_or(ProcessesToUpdate::All, ProcessesToUpdate::Some);
+    let system = read_processes(which, UpdateKind::Always)?;
     let may_have_it = |process: &&Process| variable(process, name).is_some() || is_server_in_exec(process);
     Ok(system.processes().values().filter(may_have_it).map(|process| process.pid().as_u32()).collect())
 }

@@ -339,10 +339,11 @@ impl LocalCluster {
     /// Clients for all replicas, running or not. There are none while the whole cluster is stopped, because another
     /// cluster may then use its addresses.
     pub(crate) fn replicas(&self) -> Result<Vec<Replica>> {
-        if !self.directory.is_in_use()? {
+        let running = self.directory.all_running()?;
+        if running.is_empty() && !self.directory.is_in_use()? {
             return Ok(Vec::new());
         }
-        let mut replicas: Vec<_> = self.directory.all_running()?.values().filter_map(|it| self.client_of(it)).collect();
+        let mut replicas: Vec<_> = running.values().filter_map(|it| self.client_of(it)).collect();
         replicas.extend(Replica::all(&self.context.cluster()?, self.context.frontend.caller()));
         // The sort is stable, so a running process takes precedence over its entry in the configuration.
         replicas.sort_by_key(|replica| replica.id);
