@@ -16,6 +16,7 @@ fn run(seed: u64, faults: &[Fault], skips_scenarios: bool) -> Run {
 #[test]
 #[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "needs Linux with the GNU C library")]
 fn the_same_seed_gives_the_same_trace_and_the_same_responses() {
+    bazaar_sim::use_one_core(0);
     let [first, again] = [7, 7].map(|seed| run(seed, Fault::value_variants(), false));
     let history = |run: &Run| fs::read_to_string(run.directory.path().join("history.log")).unwrap();
     assert!(history(&first).lines().count() > 100, "{}", first.story);

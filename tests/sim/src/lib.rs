@@ -83,6 +83,21 @@ pub fn run(simulator: &Path, options: &Options) -> Result<Run> {
     Ok(Run { verdict, story, trace: ended.trace, simulated: ended.simulated, directory })
 }
 
+/// Only one thread of a run works at a time, and a context switch is much faster within a core. Children inherit this.
+#[cfg_attr(not(target_os = "linux"), expect(unused_variables))]
+pub fn use_one_core(job: usize) {
+    #[cfg(target_os = "linux")]
+    if let Ok(allowed) = rustix::thread::sched_getaffinity(None) {
+        let cores: Vec<usize> = (0..rustix::thread::CpuSet::MAX_CPU).filter(|core| allowed.is_set(*core)).collect();
+        let mut one = rustix::thread::CpuSet::new();
+        // The OS starts a process on the least busy core, so concurrent simulators get different ones.
+        static FIRST: std::sync::OnceLock<usize> = std::sync::OnceLock::new();
+        let first = FIRST.get_or_init(rustix::thread::sched_getcpu);
+        one.set(cores[(cores.partition_point(|core| core < first) + job) % cores.len()]);
+        let _ = rustix::thread::sched_setaffinity(None, &one);
+    }
+}
+
 /// Creates the directory for the data and the preloaded libraries of one run.
 ///
 /// A run writes many small files and needs no real disk, so memory is the first choice. But containers have a tiny

@@ -19,7 +19,7 @@ use bazaar_runtime::process::{
     output::{self, print_line},
     start::exit_code,
 };
-use bazaar_sim::{Fault, Options, Run, Summary};
+use bazaar_sim::{Fault, Options, Run, Summary, use_one_core};
 use clap::Parser;
 use parking_lot::Mutex;
 
@@ -185,19 +185,4 @@ fn cpu_seconds() -> Option<f64> {
     let stat = fs::read_to_string("/proc/self/stat").ok()?;
     let times = stat.rsplit_once(") ")?.1.split(' ').skip(11).take(4);
     Some(times.map(|ticks| ticks.parse::<f64>().ok()).sum::<Option<f64>>()? / 100.0)
-}
-
-/// Only one thread of a run works at a time, and a context switch is much faster within a core. Children inherit this.
-#[cfg_attr(not(target_os = "linux"), expect(unused_variables))]
-fn use_one_core(job: usize) {
-    #[cfg(target_os = "linux")]
-    if let Ok(allowed) = rustix::thread::sched_getaffinity(None) {
-        let cores: Vec<usize> = (0..rustix::thread::CpuSet::MAX_CPU).filter(|core| allowed.is_set(*core)).collect();
-        let mut one = rustix::thread::CpuSet::new();
-        // The OS starts a process on the least busy core, so concurrent simulators get different ones.
-        static FIRST: std::sync::OnceLock<usize> = std::sync::OnceLock::new();
-        let first = FIRST.get_or_init(rustix::thread::sched_getcpu);
-        one.set(cores[(cores.partition_point(|core| core < first) + job) % cores.len()]);
-        let _ = rustix::thread::sched_setaffinity(None, &one);
-    }
 }
