@@ -465,18 +465,20 @@ def an_asyncio_client_that_is_never_closed_leaves_nothing_behind():
     until(lambda: gc.collect() >= 0 and len(server.ended) == 4)
     run_program(
         """if True:
-        import asyncio, sys, stock_bazaar
+        import asyncio, gc, sys, stock_bazaar
         bazaar, loop = stock_bazaar.AsyncBazaar(sys.argv[1]), asyncio.new_event_loop()
         loop.run_until_complete(bazaar.get_stock("Mug"))
         loop.close()
         asyncio.run(bazaar.get_stock("Mug"))
         async def main():
+            await stock_bazaar.AsyncBazaar(sys.argv[1]).get_stock("Mug")
+            gc.collect()
             bazaar = stock_bazaar.AsyncBazaar(sys.argv[1])
             await bazaar.get_stock("Mug")
             async for _ in bazaar.stream_orders():
                 break
         asyncio.run(main())""",
-        Server(response(), response(), response(), STREAM + event(1)).url,
+        Server(*[response()] * 4, STREAM + event(1)).url,
     )
 
 
