@@ -177,6 +177,10 @@ mod tests {
         let diverged = Fault::new(FaultKind::Diverged, "other orders");
         record_fault(data.path(), Part::State, &diverged).unwrap();
         assert_eq!(recorded(), [Some(diverged.clone()), Some(diverged)]);
+        // Another release must find them too.
+        let texts =
+            ["CORRUPT", "CORRUPT_STATE", "DIVERGED"].map(|name| fs::read_to_string(data.path().join(name)).unwrap());
+        assert_eq!(texts, ["a bit of the log", "a bit of the state", "other orders"]);
     }
 
     #[test]

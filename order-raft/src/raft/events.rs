@@ -350,12 +350,16 @@ mod tests {
     #[test]
     fn only_some_events_record_the_log_and_a_brief_has_the_newest_in_one_line_each() {
         let directory = tempfile::tempdir().unwrap();
-        let events = Events::open(directory.path());
+        let mut events = Events::open(directory.path());
+        events.opened -= Duration::from_secs(5);
         let log = || RecordedLog { last: Some(7), ..RecordedLog::default() };
         events.record_logs(log);
         events.note(1, EventDetails::Elected);
         events.note(2, EventDetails::Stopping);
         assert_eq!(Vec::from_iter(events.all().into_iter().map(|event| event.log)), [Some(log()), None]);
+        let RaftEvent { unix_ms, uptime_ms, .. } = events.all()[0];
+        assert!((5_000..=events.opened.elapsed().as_millis()).contains(&uptime_ms.unwrap().into()), "{uptime_ms:?}");
+        assert_eq!(events.brief()[0].unix_ms, unix_ms);
 
         let fits = "word ".repeat(12) + "é";
         assert_eq!(fits.len(), BRIEF_BYTES_MAX);
@@ -425,6 +429,8 @@ mod tests {
         std::os::unix::fs::symlink(&file.path, &file.path).unwrap();
         let error = file.write(RaftEvent::new(0, 1, EventDetails::Stopping)).unwrap_err();
         assert_eq!(error.raw_os_error(), Some(rustix::io::Errno::LOOP.raw_os_error()));
+        file.unread_since = Instant::now().checked_sub(UNREADABLE_MAX / 100);
+        assert_eq!(file.rewrite().unwrap_err().raw_os_error(), error.raw_os_error());
         file.unread_since = Instant::now().checked_sub(UNREADABLE_MAX);
         file.write(RaftEvent::new(0, 2, EventDetails::Elected)).unwrap();
         assert_eq!(Events::open(directory.path()).all().len(), 2);

@@ -121,7 +121,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::raft::log_store::test_entries::log_id;
+    use crate::raft::{log_store::test_entries::log_id, types::Member};
 
     fn leader(now: Instant) -> ReplicaStatus {
         ReplicaStatus {
@@ -148,7 +148,7 @@ mod tests {
     fn a_leader_without_a_recent_quorum_rejects_trades() {
         let now = Instant::now();
         let refused = leader(now).admit(600, now + Duration::from_millis(601)).unwrap_err();
-        assert_eq!(refused.kind, ErrorKind::NoQuorum);
+        assert_eq!((refused.kind, refused.outcome), (ErrorKind::NoQuorum, Some(CommitStatus::NotApplied)));
         assert_eq!(refused.message, "the leader has not heard from a quorum for 601 ms; try again");
     }
 
@@ -166,6 +166,18 @@ mod tests {
         let follower = ReplicaStatus { role: Role::Follower, leader: Some(3), ..leader(now) };
         let refused = follower.admit(600, now).unwrap_err();
         assert_eq!((refused.kind, refused.leader), (ErrorKind::NotLeader, Some(3)));
+    }
+
+    #[test]
+    fn each_voter_is_listed_once_with_its_newest_service_address() {
+        let [kept, old, learner] = [1, 2, 3].map(RaftId::initial);
+        let new = RaftId { incarnation: 7, ..old };
+        let members = [(kept, "kept:1"), (old, "old:1"), (new, "new:1"), (learner, "learner:1")]
+            .map(|(id, service)| (id, Member { service: service.into(), ..Member::default() }));
+        let joint = openraft::Membership::new(vec![[kept, old].into(), [kept, new].into()], BTreeMap::from(members));
+        let expected =
+            [(1, "kept:1"), (2, "new:1")].map(|(id, service)| ServiceAddress { id, service: service.into() });
+        assert_eq!(voters(&StoredMembership::new(None, joint.unwrap()), &ConfiguredPorts::default()), expected);
     }
 
     #[test]

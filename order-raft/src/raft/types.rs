@@ -138,7 +138,7 @@ mod tests {
         let command = Command::new(Vec::<Operation>::new());
         assert_eq!(LogCommand::encode(&command).decode().unwrap(), command);
         let newer = LogCommand::encode(&Command { version: version::NEWEST + 1, ..command });
-        assert!(matches!(newer.decode(), Err(codec::DecodeError::Version { .. })));
+        assert!(matches!(newer.decode(), Err(codec::DecodeError::Version { found }) if found == version::NEWEST + 1));
     }
 
     #[test]

@@ -3,16 +3,20 @@
 use std::{fs, future::poll_fn, path::PathBuf, pin::pin, sync::Arc, time::Duration};
 
 use anyhow::Result;
-use axum::{Router, routing::post};
+use axum::{
+    Router,
+    routing::{get, post},
+};
 use bazaar_protocol::{
     ErrorKind,
-    api::{Data, Health},
+    api::{Data, Health, Role},
     config::ClusterConfig,
     internal::{ClientHello, JoinReply, RejoinReply},
     status::events::EventDetails,
 };
 use bazaar_runtime::{
-    Auth, CallError, Caller, HttpLimits, Tls,
+    ApiFailure, Auth, CallError, Caller, HttpLimits, Tls,
+    backup::Reader,
     link::Dialer,
     security::tls::{Connector, Identity as Process},
     serve,
@@ -29,6 +33,7 @@ use super::{
     stopper::Stopper,
 };
 use crate::{
+    backup::replacement::{STATE_PATH, StateRequest},
     http::restore::Restorer,
     membership::identity::Identity,
     metrics::tests::Gauges,
@@ -68,7 +73,8 @@ async fn listen() -> TcpListener {
 }
 
 impl Starting {
-    /// With a `leaders_cluster`, there is a replica 2 that leads it. Otherwise replica 1 is alone.
+    /// With a `leaders_cluster`, there is a replica 2 that leads it, and refuses to send its state. Otherwise replica 1
+    /// is alone.
     async fn new(data: PathBuf, leaders_cluster: Option<&str>) -> Self {
         let section = |id, Listeners { service, peers, admin }: &Listeners| {
             let [service, peers, admin] = [service, peers, admin].map(|it| it.local_addr().unwrap());
@@ -81,7 +87,13 @@ impl Starting {
             let leader = bind().await;
             text += &section(2, &leader);
             let reply = RejoinReply { cluster_id: cluster_id.parse().unwrap() };
-            let routes = Router::new().route("/admin/rejoin", post(move || std::future::ready(axum::Json(reply))));
+            let refuse = async |axum::Json(StateRequest { cluster_id, through, .. })| {
+                ApiFailure::new(ErrorKind::Overloaded, format!("no state of {cluster_id} through {through}"))
+            };
+            let routes = Router::new()
+                .route("/admin/rejoin", post(move || std::future::ready(axum::Json(reply))))
+                .route("/health", get(async || "{}"))
+                .route(STATE_PATH, post(refuse));
             tokio::spawn(serve(leader.admin, routes, HttpLimits::default(), CancellationToken::new()));
         }
         let mut config = ClusterConfig::parse(&text).unwrap();
@@ -160,9 +172,39 @@ async fn a_replica_gives_up_a_corrupt_log_and_also_a_state_that_may_be_of_anothe
         assert_eq!(replica.set_aside(), if keeps_state { &[LOG_DIRECTORY][..] } else { &[LOG_DIRECTORY, "state"] });
         let identity = Identity::peek(&replica.data).unwrap();
         assert!(identity.rejoins && identity.raft_id() != OWN && identity.cluster_id.as_deref() == Some(leaders));
-        let event = Events::open(&replica.data).all().pop().unwrap().details;
-        assert!(matches!(event, EventDetails::SetAside { reason, .. } if reason == "why"));
+        let event = Events::open(&replica.data).all().pop().unwrap();
+        let directory = replica.data.join("corrupt-1").display().to_string();
+        assert_eq!((event.term, event.details), (0, EventDetails::SetAside { directory, reason: "why".into() }));
     }
+}
+
+#[tokio::test]
+async fn a_replica_with_a_corrupt_log_offers_its_state_while_it_waits() {
+    let (replica, state) = Starting::member(None).await;
+    list_many(&state, 2, 1);
+    drop(state);
+    record_fault(&replica.data, Part::Log, &Fault::corrupt("why")).unwrap();
+    let stopper = Stopper::new(&replica.data, &replica.shutdown);
+    let fetching = async {
+        let request = StateRequest { cluster_id: "ours".parse().unwrap(), through: 2, bytes_max: u64::MAX };
+        let response = Caller::new().post_for_stream(&replica.url(STATE_PATH), &request).await.unwrap();
+        let archive = response.bytes().await.unwrap();
+        replica.shutdown.cancel();
+        Reader::open(&archive[..]).unwrap().manifest().clone()
+    };
+    let (stores, manifest) = in_time(join(open_stores(&replica.corrupt(), &stopper, None), fetching)).await;
+    assert!(stores.unwrap().is_none());
+    assert_eq!((&*manifest.cluster_id, manifest.replica, manifest.index), ("ours", 1, 2));
+}
+
+#[tokio::test]
+async fn a_replica_asks_for_a_state_of_its_cluster_that_reaches_its_log() {
+    let (replica, _) = Starting::member(Some("ours")).await;
+    let log = LogBounds { purged: Some(log_id(1, 7)), ..LogBounds::default() };
+    let cluster_id = "ours".parse().unwrap();
+    let obstacle =
+        replica.attempt(replica.corrupt().replace_state(&Fault::corrupt("why"), &cluster_id, log)).await.unwrap_err();
+    assert!(obstacle.ends_with("no state of ours through 7)"), "{obstacle}");
 }
 
 #[tokio::test]
@@ -221,6 +263,8 @@ async fn a_state_that_nobody_can_replace_is_used_again_if_it_opens() {
     let replica = Starting::new(data, None).await;
     let corrupt = replica.corrupt();
     let fault = Fault::corrupt("why");
+    // Only a mark on the state itself forbids its use.
+    record_fault(&replica.data, Part::Log, &fault).unwrap();
     let cluster_id = "ours".parse().unwrap();
     let purged = LogBounds { purged: Some(log_id(1, 2)), ..LogBounds::default() };
     let (repaired, obstacle) =
@@ -254,6 +298,7 @@ async fn a_replica_that_waits_says_why_in_its_health_and_its_gauges() {
             }
             let health = replica.health().await;
             assert!(health.problems[0].problem.starts_with(&format!("replica 1 {problem}")), "{health:?}");
+            assert_eq!((health.id, health.role), (1, Role::Joining));
             assert_eq!((health.outdated, health.unreadable), (fault.is_incompatible(), fault.is_unreadable()));
             assert_eq!((values(), gauges.get("bazaar_order_corrupt_copies")), (expected, Some(0.0)));
             shutdown.cancel();
@@ -275,6 +320,20 @@ async fn a_start_keeps_a_fetched_state_only_for_a_repair_and_ends_at_shutdown() 
         assert!(in_time(open_stores(&replica.corrupt(), &stopper, None)).await.unwrap().is_none());
         assert_eq!(replica.data.join(REPLACEMENT_DIRECTORY).exists(), keeps_replacement);
     }
+}
+
+#[tokio::test]
+async fn a_start_continues_after_the_repair_of_its_log_with_a_new_id_and_the_old_state() {
+    let (replica, state) = Starting::member(Some("ours")).await;
+    list_many(&state, 2, 1);
+    drop(state);
+    record_fault(&replica.data, Part::Log, &Fault::corrupt("why")).unwrap();
+    let stopper = Stopper::new(&replica.data, &replica.shutdown);
+    let stores = in_time(open_stores(&replica.corrupt(), &stopper, None)).await.unwrap().unwrap();
+    let id = stores.identity.raft_id();
+    assert!(id.replica == OWN.replica && id != OWN, "{id}");
+    assert_eq!(stores.log.owner().unwrap(), Some(LogOwner { cluster_id: "ours".parse().unwrap(), id }));
+    assert_eq!((stores.state.applied_index(), stores.log.bounds().purged), (2, Some(log_id(1, 2))));
 }
 
 #[tokio::test]

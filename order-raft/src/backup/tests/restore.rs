@@ -1,5 +1,7 @@
 //! Manifests, repeated uploads, and switches that start from another cluster or are tried several times.
 
+use std::time::UNIX_EPOCH;
+
 use bazaar_protocol::{LogPosition, api::restore::OrderCount};
 use bazaar_shop::{apply::Totals, version};
 
@@ -12,7 +14,9 @@ use crate::state_machine::{
 #[test]
 fn a_manifest_describes_the_state_and_never_has_a_version_below_the_first() {
     let mut digest = String::new();
-    let Backup { manifest, .. } = Backup::take_after(|db| {
+    let now_unix_s = || UNIX_EPOCH.elapsed().unwrap().as_secs();
+    let started = now_unix_s();
+    let Backup { directory: _directory, manifest, checkpoint, .. } = Backup::take_after(|db| {
         digest = db.compute_totals().unwrap().digest.to_string();
         put(db, META, VERSION_KEY, &0_u8);
     });
@@ -27,9 +31,12 @@ fn a_manifest_describes_the_state_and_never_has_a_version_below_the_first() {
         is_piped_recovery: false,
         data_format: DATA_FORMAT,
         cluster_version: version::FIRST,
+        release: env!("CARGO_PKG_VERSION").into(),
         ..manifest.clone()
     };
     assert_eq!(manifest, expected);
+    assert!((started..=now_unix_s()).contains(&manifest.taken_unix_s), "{manifest:?}");
+    assert_eq!(Vec::from_iter(manifest.files.into_iter().map(|file| file.name)), names_in(&checkpoint.path));
 }
 
 #[test]
@@ -54,6 +61,7 @@ fn an_upload_replaces_an_earlier_one_and_ends_the_switch_to_that() {
     let draft = root.join("upload.partial/state");
     backup.begin_switch(None);
     let first = upload::stored(&root);
+    assert_eq!(first.as_ref().unwrap().backup, Reader::open(&backup.bytes(&backup.manifest)[..]).unwrap().id());
     let error = backup.upload(&Manifest { data_format: 1, ..backup.manifest.clone() }).unwrap_err().to_string();
     assert!(error.starts_with("its data format is 1") && upload::stored(&root) == first, "{error}");
 

@@ -1,5 +1,6 @@
 //! The audit detects each kind of inconsistent row.
 
+use bazaar_protocol::api::admin::Finding;
 use bazaar_shop::{
     AccountId, Operation,
     apply::{
@@ -44,8 +45,15 @@ fn problems(spoil: impl FnOnce(&StateDb)) -> Vec<String> {
         Return { key: key("back"), number: 1, quantity: Quantity::new(1).ok(), restock: true, actor: Actor::Admin };
     apply(&state, 2, &Command::new(vec![basket("bought", None), basket("held", Some(60)), Operation::Return(back)]));
     let db = state.flush_db().unwrap();
-    let intact = verify(&db).unwrap().into_iter().map(|finding| (finding.checked, finding.problems.len()));
-    assert_eq!(intact.collect::<Vec<_>>(), [(2, 0), (1, 0), (1, 0), (2, 0)]);
+    let intact = [
+        ("baskets are complete and consecutive", 2),
+        ("held = sum of the open holds", 1),
+        ("returns are within their order, at its price", 1),
+        ("positions match orders and holds", 2),
+    ];
+    let finding =
+        |(invariant, checked): (&str, u64)| Finding { invariant: invariant.into(), checked, problems: Vec::new() };
+    assert_eq!(verify(&db).unwrap(), intact.map(finding));
     spoil(&db);
     verify(&db).unwrap().into_iter().flat_map(|finding| finding.problems).collect()
 }

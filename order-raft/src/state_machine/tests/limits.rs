@@ -1,7 +1,7 @@
 //! When a limit truncates a list, the rest follows in the next page or step, with no gaps or duplicates.
 
 use Side::{Buy, Sell};
-use bazaar_protocol::query::{FindOrders, OrdersAfter, StocksChangedAfter};
+use bazaar_protocol::query::{FindOrders, OrdersAfter};
 use bazaar_shop::{
     apply::DIGEST_EVERY_ORDERS,
     feed::Progress,

@@ -19,7 +19,10 @@ use std::{cell::RefCell, collections::BTreeMap, ops::Bound, path::PathBuf, sync:
 
 use bazaar_protocol::{
     self,
-    query::{FindEvents, NewestOrder, OrderByNumber, OutcomeByKey, PositionsOf, Query, StocksFrom, TypedQuery},
+    query::{
+        FindEvents, NewestOrder, OrderByNumber, OutcomeByKey, PositionsOf, Query, StocksChangedAfter, StocksFrom,
+        TypedQuery,
+    },
 };
 use bazaar_shop::{
     Cents, Command, IdempotencyKey, Listing, ListingChange, Order, Quantity, Reference, Rejection, Side, StockName,
@@ -196,8 +199,14 @@ fn the_state_survives_a_restart() {
         apply(&state, 2, &Command::new(vec![trade("k", "A", Side::Buy, 30)]));
         (state.inventory().unwrap(), state.totals())
     };
+    assert_eq!((inventory.log_index, inventory.events), (2, 3));
+    let checksum = StocksChecksum::of(&inventory.stocks);
     let state = ReplicatedState::open(directory.path()).unwrap();
     assert_eq!((state.inventory().unwrap(), state.totals()), (inventory, totals));
+    let AppliedState { last_basket, other_events, version, .. } = state.inner().state;
+    assert_eq!((last_basket, other_events, version), (0, 2, listed().version));
+    assert_eq!([1, 2, 3].map(|index| state.checksum_at(index)), [None, Some(checksum), None]);
+    assert_eq!(query(&state, StocksChangedAfter(1)), (None, 0), "earlier changes are no longer in memory");
     assert_eq!(state.applied_index(), 2);
     let (found, log_index) = query(&state, OutcomeByKey(key("k")));
     let order = found.unwrap().1.unwrap();

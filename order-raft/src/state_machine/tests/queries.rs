@@ -2,6 +2,7 @@
 
 use Side::{Buy, Sell};
 use bazaar_protocol::query::{FindOrders, OrdersAfter, ReadOrder};
+use bazaar_runtime::{RequestContext, RequestId};
 use bazaar_shop::{
     limits::BASKET_LINES_USUAL,
     operation::{Actor, BasketRequest, QuantityChange, Update},
@@ -34,8 +35,10 @@ fn every_page_of_orders_says_how_much_of_each_was_returned() {
     let first_two = FindOrders { name: None, account: None.into(), after: 0, before: 9, newest_first: false, limit: 2 };
     let page = query(&shop.state, first_two).0.unwrap();
     assert_eq!((returned(&page.orders), page.next), (vec![(1, 1), (2, 2)], Some(2)));
+    assert_eq!(page.log_index, 6);
     // Only an order with returns has to wait for the release of later entries.
     assert_eq!([3, 4].map(|number| query(&shop.state, OrderByNumber(number)).1), [2, 6]);
+    assert_eq!(query(&shop.state, OrderByNumber(99)), (None, 0));
 }
 
 #[test]
@@ -98,11 +101,29 @@ fn an_entry_has_changed_only_the_expected_stocks_if_it_is_known_and_has_changed_
 }
 
 #[test]
+fn the_catalog_learns_the_checksum_after_each_entry_and_the_request_that_led_to_it() {
+    let (_directory, state) = open();
+    let empty = store::Inventory { log_index: 0, events: 0, stocks: Vec::new() };
+    assert_eq!((state.inventory().unwrap(), state.cluster_version()), (empty, version::NEWEST));
+    assert_eq!(state.current_db().version(), Ok(0));
+    let checksum = || Some(StocksChecksum::of(&state.inventory().unwrap().stocks));
+    apply(&state, 1, &listed());
+    let after_listing = checksum();
+    let buy = Command::new(vec![trade("k", "A", Buy, 1)]);
+    let command = LogCommand::encode(&buy).with_context(Some(RequestContext::of(RequestId::fresh())));
+    let context = command.context.clone().unwrap();
+    apply_now(&state, &Entry { log_id: log_id(2), payload: EntryPayload::Normal(command) }).unwrap();
+    assert_eq!([1, 2, 3].map(|index| state.checksum_at(index)), [after_listing, checksum(), None]);
+    assert!(matches!(&state.recent_after(0, 9).unwrap().contexts[..], [only] if Arc::ptr_eq(only, &context)));
+}
+
+#[test]
 fn only_saved_orders_count_as_being_in_files_and_the_index_is_no_part_of_a_dump() {
     let shop = Shop::new();
     // The key of this stock is as long as that of an order.
     shop.run(listing("ZZZZZZZZ", 1).into()).unwrap();
     shop.trade(Buy, 1).unwrap();
+    assert_eq!((shop.state.orders_in_files().unwrap(), shop.state.current_db().file_bytes().unwrap()), (0, 0));
     shop.state.save().unwrap();
     shop.trade(Buy, 1).unwrap();
     let db = shop.state.flush_db().unwrap();

@@ -9,6 +9,11 @@ fn mode(path: &Path) -> u32 {
     path.metadata().unwrap().mode() & 0o777
 }
 
+/// The manifest of the backup that the last recovery has written.
+fn manifest(disks: &Disks) -> Manifest {
+    Reader::open(File::open(disks.path("new")).unwrap()).unwrap().manifest().clone()
+}
+
 #[test]
 fn the_backup_is_private_and_has_the_time_of_its_last_order() {
     let disks = Disks::new();
@@ -16,11 +21,30 @@ fn the_backup_is_private_and_has_the_time_of_its_last_order() {
     let buy = Command { time, ..Command::new(vec![crate::state_machine::tests::trade("k", "A", Side::Buy, 1)]) };
     let sources = [disks.replica(1, &Log::new()), disks.replica(2, &Log::new().command(1, &buy))];
     let recovered = recover(&sources, &disks.path("new"), true).unwrap();
-    let backup = Reader::open(File::open(disks.path("new")).unwrap()).unwrap();
-    let Manifest { replica, taken_unix_s, is_piped_recovery, .. } = *backup.manifest();
+    let Manifest { replica, taken_unix_s, is_piped_recovery, cluster_id, digest, .. } = manifest(&disks);
+    assert_eq!((&*cluster_id, &*recovered.cluster_id, &recovered.digest), ("old", "old", &digest));
     assert_eq!((replica, taken_unix_s, is_piped_recovery), (2, 1_700_000_000, true));
     assert_eq!((recovered.index, recovered.last_order_time), (2, Some(time)));
     assert_eq!([mode(&disks.path("new")), mode(&create_scratch(disks.path("scratch")).unwrap().0)], [0o600, 0o700]);
+}
+
+#[test]
+fn without_a_log_the_identity_names_the_source_and_without_orders_the_backup_has_the_current_time() {
+    let disks = Disks::new();
+    let data = disks.purged(2, &Log::new(), 1);
+    fs::remove_dir_all(data.join(LOG_DIRECTORY)).unwrap();
+    let now_unix_s = || SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs();
+    let started = now_unix_s();
+    let recovered = disks.recover(&[&data]).unwrap();
+    assert_eq!((&*recovered.cluster_id, recovered.sources[0].replica), ("old", Some(2)));
+    let Manifest { replica, taken_unix_s, is_piped_recovery, .. } = manifest(&disks);
+    assert_eq!((replica, is_piped_recovery, recovered.last_order_time), (2, false, None));
+    assert!((started..=now_unix_s()).contains(&taken_unix_s), "{taken_unix_s}");
+
+    fs::remove_file(data.join("identity.json")).unwrap();
+    let recovered = disks.recover(&[&data]).unwrap();
+    assert_eq!((recovered.cluster_id, recovered.sources[0].replica), (ClusterId::unknown(0), None));
+    assert_eq!(manifest(&disks).replica, 0, "no replica has this id");
 }
 
 #[test]

@@ -183,6 +183,9 @@ fn one_survivor_gives_its_whole_log_and_stays_untouched() {
     assert!(error.ends_with("already exists; choose another file"), "{error}");
     assert!(files(&survivor) == before);
     assert_eq!(recovered.skipped, [""; 0]);
+    let directory = survivor.display().to_string();
+    let log_end = Some(position(log_id(1, 9)));
+    assert_eq!(recovered.sources, [RecoverySource { directory, replica: Some(2), log_end, corruption: None }]);
 }
 
 #[test]
@@ -259,7 +262,11 @@ fn running_replicas_other_clusters_and_different_orders_are_refused() {
     let log = Log::new().buys(1, 2);
     let one = disks.purged(1, &log, 3);
     disks.refuses(&[&one, &disks.write("other", RaftId::initial(2), &log, None)], "to cluster other");
-    disks.refuses(&[&one, &disks.purged(2, &Log::new().buys(2, 2), 3)], "hold different orders");
+    let different = disks.purged(2, &Log::new().buys(2, 2), 3);
+    disks.refuses(&[&one, &different], "hold different orders");
+    // Without their checkpoints, there is only one pair of states to compare.
+    [&one, &different].iter().for_each(|data| fs::remove_dir_all(data.join("snapshots")).unwrap());
+    disks.refuses(&[&one, &different], "hold different orders");
     disks.refuses(&[&one, &disks.path("typo")], "not found");
     let _running = DataDir::open(&one, DATA_KIND, DATA_FORMAT).unwrap();
     disks.refuses(&[&disks.replica(2, &log), &one], "in use by another process");

@@ -41,6 +41,20 @@ async fn a_stopped_log_is_complete_until_it_loses_a_synced_entry() {
 }
 
 #[tokio::test]
+async fn a_log_that_has_purged_all_its_entries_still_ends_with_the_last_one() {
+    let directory = TempDir::new().unwrap();
+    let mut log = open(&directory);
+    append(&mut log, [blank(1, 0)]).await;
+    let salvaged = SalvagedLog::open(&path(&directory)).unwrap();
+    assert_eq!(salvaged.end, Some(log_id(1, 0)));
+    log.save_vote(&Vote::new(3, RaftId::initial(2))).await.unwrap();
+    log.purge(log_id(1, 4)).await.unwrap();
+    log.flushed().await.unwrap();
+    assert_eq!(log.bounds().next(), Some(5));
+    assert_eq!(check_complete(&log.db).unwrap(), SyncMark { term: 3, last: Some(log_id(1, 4)) });
+}
+
+#[tokio::test]
 async fn a_salvaged_log_has_its_readable_entries_and_none_that_it_has_purged() {
     let directory = TempDir::new().unwrap();
     let mut log = open(&directory);

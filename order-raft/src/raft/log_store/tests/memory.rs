@@ -19,6 +19,15 @@ async fn an_append_wakes_the_task_that_waits_for_entries() {
 }
 
 #[tokio::test]
+async fn the_task_that_waits_for_entries_gets_one_message_of_them_at_a_time() {
+    let directory = TempDir::new().unwrap();
+    let log = open(&directory);
+    log.write_entries((0..5).map(|index| normal(1, index, MESSAGE_ENTRIES_BYTES_MAX * 2 / 5))).unwrap();
+    assert_eq!(indexes(&log.appended_after(0).await), [1, 2]);
+    assert_eq!(indexes(&log.appended_after(2).await), [3, 4]);
+}
+
+#[tokio::test]
 async fn a_truncation_is_reported_and_only_the_removed_entries_leave_the_cache() {
     let directory = TempDir::new().unwrap();
     let (report, events) = std::sync::mpsc::channel();
@@ -30,6 +39,7 @@ async fn a_truncation_is_reported_and_only_the_removed_entries_leave_the_cache()
     append(&mut log, [blank(2, 3)]).await;
     log.purge(log_id(1, 0)).await.unwrap();
     assert_eq!(log.read_memory(&(..), usize::MAX), Some(vec![blank(1, 1), blank(1, 2), blank(2, 3)]));
+    assert_eq!(log.read_memory(&(1..=2), usize::MAX), Some(vec![blank(1, 1), blank(1, 2)]));
     assert_eq!(log.read_memory(&(4..), usize::MAX), Some(Vec::new()), "the end of the log needs no disk");
     assert_eq!((log.state.lock().recent.range(0, 1, usize::MAX), log.db.entry(0).unwrap()), (None, None));
 }
