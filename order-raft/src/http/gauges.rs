@@ -91,14 +91,13 @@ mod tests {
     use std::fs;
 
     use bazaar_runtime::storage::disk::Room;
-    use bazaar_shop::{Operation, Side, operation::NewBasket, version::FIRST};
+    use bazaar_shop::{Operation, version::FIRST};
 
     use super::{Replica, update};
     use crate::{
         metrics::tests::Gauges,
-        node::tests::{Cluster, LEADER, buy, wait_until},
+        node::tests::{Cluster, LEADER, buy, hold, wait_until},
         raft::fault::Fault,
-        state_machine::tests::{key, trade},
     };
 
     /// Scrapes until these gauges, which all start with `bazaar_order_`, have these values. Returns that scrape.
@@ -123,20 +122,12 @@ mod tests {
         let released = cluster.state.applied_index();
         let gauges = expect(replica, || {}, &[("snapshot_index", 0.0)]).await;
         assert!(gauges.get("bazaar_order_snapshot_age_seconds").unwrap().is_nan());
-        let hold = NewBasket {
-            key: key("hold"),
-            lines: vec![trade("k", "A", Side::Buy, 1).line()],
-            account: None,
-            is_account_implied: false,
-            reference: None,
-            hold_seconds: Some(3_600),
-        };
         let command = |operations: Vec<Operation>| bazaar_shop::Command {
             version: FIRST,
             time: cluster.node.clock.now(),
             operations,
         };
-        let first = command((1..=7).map(buy).chain([Operation::Basket(hold)]).collect());
+        let first = command((1..=7).map(buy).chain([hold(3_600)]).collect());
         let snapshot = cluster.write_command(&first).await.log_index;
         replica.purger.start_snapshot().await.unwrap();
         wait_until("the snapshot is built", || replica.view.raft_metrics().snapshot.is_some()).await;

@@ -4,7 +4,7 @@ use std::{pin::pin, time::SystemTime};
 
 use bazaar_protocol::{api::MemberChange, status::events::EventDetails};
 use bazaar_runtime::security::tls::Connector;
-use bazaar_shop::{Timestamp, operation::NewBasket};
+use bazaar_shop::Timestamp;
 use futures::poll;
 
 use super::{scenes::run_until, *};
@@ -12,7 +12,6 @@ use crate::{
     jobs::{capacity, peer_links::LinkKeeper, sweeper},
     network::Dialers,
     raft::waits::tests::{AGES, hang},
-    state_machine::tests::key,
 };
 
 #[tokio::test]
@@ -113,15 +112,7 @@ async fn a_sweep_is_proposed_only_for_an_expired_hold_and_only_if_it_can_be_stor
         cluster.write_command(&Command::new(Vec::<Operation>::new())).await.log_index - before - 1
     };
     assert_eq!(sweeps().await, 0);
-    let hold = NewBasket {
-        key: key("hold"),
-        lines: vec![trade("k", "A", Side::Buy, 1).line()],
-        account: None,
-        is_account_implied: false,
-        reference: None,
-        hold_seconds: Some(1),
-    };
-    cluster.write_command(&Command::new(vec![Operation::Basket(hold)])).await;
+    cluster.write_command(&Command::new(vec![hold(1)])).await;
     *condition.room.lock() = Room::Exhausted;
     assert_eq!(sweeps().await, 0);
 

@@ -30,7 +30,7 @@ use bazaar_protocol::{
     config::{ClusterConfig, ReplicaConfig},
 };
 use bazaar_runtime::{Auth, Clock, HttpLimits, Tls, serve, storage::disk::Room};
-use bazaar_shop::{Cents, Command, Listing, ListingChange, Side, order::Decision};
+use bazaar_shop::{Cents, Command, Listing, ListingChange, Side, operation::NewBasket, order::Decision};
 use futures::future::join_all;
 use openraft::raft::{
     AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
@@ -57,7 +57,7 @@ use crate::{
     snapshot_dir::SnapshotDir,
     state_machine::{
         condition::Condition,
-        tests::{listing, open_for_tasks, trade},
+        tests::{key, listing, open_for_tasks, trade},
     },
 };
 
@@ -85,6 +85,18 @@ pub(crate) async fn in_time<T>(future: impl Future<Output = T>) -> T {
 /// Buys one unit of the stock that [`Cluster::start`] lists.
 pub(crate) fn buy(key: impl ToString) -> Operation {
     trade(&key.to_string(), "A", Side::Buy, 1).into()
+}
+
+/// Holds one unit of the stock that [`Cluster::start`] lists.
+pub(crate) fn hold(seconds: u32) -> Operation {
+    Operation::Basket(NewBasket {
+        key: key("hold"),
+        lines: vec![trade("k", "A", Side::Buy, 1).line()],
+        account: None,
+        is_account_implied: false,
+        reference: None,
+        hold_seconds: Some(seconds),
+    })
 }
 
 /// The order numbers that `decisions` created. Panics on any other decision.

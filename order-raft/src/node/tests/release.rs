@@ -8,25 +8,14 @@ use bazaar_protocol::{
 };
 use bazaar_shop::{
     Outcome, Rejection,
-    operation::{Actor, BasketAction, BasketRequest, NewBasket, Return},
+    operation::{Actor, BasketAction, BasketRequest, Return},
 };
 use futures::poll;
 
 use super::*;
-use crate::state_machine::tests::{key, shown::queries};
+use crate::state_machine::tests::shown::queries;
 
 const FIRST_ORDER: Outcome = Outcome::Accepted { number: 1, stock_version: 2 };
-
-fn hold() -> Operation {
-    Operation::Basket(NewBasket {
-        key: key("hold"),
-        lines: vec![trade("k", "A", Side::Buy, 1).line()],
-        account: None,
-        is_account_implied: false,
-        reference: None,
-        hold_seconds: Some(3_600),
-    })
-}
 
 fn cancel() -> Operation {
     let action = BasketAction::Cancel;
@@ -70,7 +59,7 @@ async fn each_kind_of_decision_waits_for_the_release_of_its_entry() {
         (missing(), Some(not_found), false),
         (missing(), Some(not_found), true),
         (trade("first", "A", Side::Buy, 2).into(), None, false),
-        (hold(), Some(Outcome::Basket { id: 1 }), false),
+        (hold(3_600), Some(Outcome::Basket { id: 1 }), false),
         (cancel(), Some(Outcome::Basket { id: 1 }), false),
         (Operation::Return(give_back), Some(Outcome::Accepted { number: 2, stock_version: 5 }), false),
         (listing("C", 1).into(), Some(Outcome::Listed { stock_version: 1, shortfall: 0 }), false),
@@ -90,7 +79,7 @@ async fn each_kind_of_decision_waits_for_the_release_of_its_entry() {
 #[tokio::test]
 async fn responses_without_disk_space_wait_for_the_release() {
     let cluster = Cluster::start(2).await;
-    cluster.write(vec![buy("first"), hold()]).await;
+    cluster.write(vec![buy("first"), hold(3_600)]).await;
     cluster.fill_disks(&[&cluster.followers[0], &cluster.followers[1]]).await;
     for (number, (operation, decision)) in (0..).zip([
         (buy("first"), Decision::Replayed(FIRST_ORDER)),
@@ -118,7 +107,7 @@ async fn responses_without_disk_space_wait_for_the_release() {
 #[tokio::test]
 async fn a_retry_waits_for_the_release_if_the_end_of_a_hold_beside_it_finds_no_room() {
     let cluster = Cluster::start(2).await;
-    let log_index = cluster.write(vec![buy("first"), hold()]).await.log_index;
+    let log_index = cluster.write(vec![buy("first"), hold(3_600)]).await.log_index;
     for follower in &cluster.followers {
         *follower.condition.room.lock() = Room::Exhausted;
     }
