@@ -217,8 +217,11 @@ mod tests {
     use super::*;
     use crate::{
         http::backup::{Source, respond},
-        node::tests::wait_until,
-        state_machine::tests::{apply, listing, open_for_tasks},
+        node::tests::{WAIT_MAX, wait_until},
+        state_machine::{
+            ReplicatedState,
+            tests::{apply, listing, open_for_tasks},
+        },
     };
 
     const CONFIG: &str = "[[replica]]\nid = 1\nservice = '127.0.0.1:1'\npeers = '127.0.0.1:2'\nadmin = '127.0.0.1:3'\n";
@@ -265,14 +268,16 @@ mod tests {
         }
     }
 
+    /// Applies a listing at the log `index`, and takes a backup.
+    async fn backup(state: &Arc<ReplicatedState>, index: u64) -> Bytes {
+        apply(state, index, &Command::new(vec![listing(&format!("S{index}"), 1)]));
+        let source = Source { state: Arc::clone(state), cluster_id: "c".parse().unwrap(), replica: 1 };
+        axum::body::to_bytes(respond(source).await.unwrap().into_body(), usize::MAX).await.unwrap()
+    }
+
     #[tokio::test]
     async fn an_upload_needs_consent_and_replaces_only_that_of_another_backup() {
         let (_, state) = open_for_tasks();
-        let backup = async |index| {
-            apply(&state, index, &Command::new(vec![listing(&format!("S{index}"), 1)]));
-            let source = Source { state: Arc::clone(&state), cluster_id: "c".parse().unwrap(), replica: 1 };
-            axum::body::to_bytes(respond(source).await.unwrap().into_body(), usize::MAX).await.unwrap()
-        };
         let routes = Routes::start().await;
         let refused = routes.post(UPLOAD_PATH, "").await.unwrap_err();
         assert!(
@@ -280,10 +285,10 @@ mod tests {
             "{refused}"
         );
 
-        let first = backup(1).await;
+        let first = backup(&state, 1).await;
         let stored = routes.post(CONSENT, first.clone()).await.unwrap().upload.unwrap();
         assert_eq!(routes.post(CONSENT, first).await.unwrap().upload.as_ref(), Some(&stored), "a plan may name it");
-        let replaced = routes.post(CONSENT, backup(2).await).await.unwrap().upload.unwrap();
+        let replaced = routes.post(CONSENT, backup(&state, 2).await).await.unwrap().upload.unwrap();
         assert!(replaced.backup != stored.backup && replaced.incarnation != stored.incarnation);
         assert!(!routes.stop.is_cancelled());
 
@@ -316,6 +321,32 @@ mod tests {
         assert!(!routes.stop.is_cancelled(), "it already belongs to that cluster");
         routes.switch().await.unwrap();
         assert!(routes.stop.is_cancelled());
+    }
+
+    #[tokio::test]
+    async fn the_start_after_a_switch_follows_its_plan_and_sets_the_old_cluster_aside() {
+        let (_, state) = open_for_tasks();
+        let routes = Routes::start().await;
+        let upload = routes.post(CONSENT, backup(&state, 1).await).await.unwrap().upload.unwrap();
+        let member = json!({
+            "id": 1, "incarnation": upload.incarnation,
+            "service": "127.0.0.1:1", "peers": "127.0.0.1:2", "admin": "127.0.0.1:3",
+        });
+        let plan = json!({
+            "cluster_id": "restored-d", "backup": upload.backup, "last_basket": 5, "members": [member], "old_voters": [[1]],
+        });
+        let before = routes.post(RESTORE_PATH, json!({"plan": plan, "discard_orders": "old"}).to_string()).await;
+        assert_eq!(
+            before,
+            Ok(RestoreView { id: 1, cluster_id: "old".parse().ok(), upload: Some(upload), switched: None })
+        );
+
+        let data = routes.data.path().to_owned();
+        offload(move || switch::finish(&data, 1)).await.unwrap();
+        let url = format!("{}{RESTORE_PATH}", routes.url);
+        let Data { data: RestoreView { upload, switched, .. } } = Caller::new().get_json(&url, WAIT_MAX).await.unwrap();
+        let switched = switched.unwrap();
+        assert_eq!((upload, json!(switched.plan), &*switched.set_aside.unwrap().cluster_id), (None, plan, "old"));
     }
 
     #[test]

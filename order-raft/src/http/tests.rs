@@ -1,7 +1,7 @@
 //! Tests route and link limits and rejections against a real leader.
 
 use bazaar_protocol::{
-    ApiError, ErrorKind,
+    ApiError, CommitStatus, ErrorKind,
     api::headers,
     internal::{ClientHello, StatusReport, ToReplica},
     limits::{BATCH_TRADES_MAX, PAGE_ORDERS_DEFAULT, PAGE_ORDERS_MAX, READS_ORDERS_MAX},
@@ -164,7 +164,8 @@ async fn a_state_of_many_chunks_arrives_whole_as_a_backup_and_for_a_repair() {
     let backup = caller.post(url(&cluster, "/admin/backup")).send().await.unwrap().bytes().await.unwrap();
     assert!(backup.len() as u64 > (CHUNKS_WAITING_MAX as u64 + 1) * CHUNK_BYTES, "only {} bytes", backup.len());
     let unpacked = tempfile::tempdir().unwrap();
-    read_archive(&backup[..], |file| SnapshotDir { path: unpacked.path().into() }.create(file)).unwrap();
+    let read = read_archive(&backup[..], |file| SnapshotDir { path: unpacked.path().into() }.create(file)).unwrap();
+    assert_eq!((&*read.manifest.cluster_id, read.manifest.replica), (CLUSTER, LEADER));
     assert!(has_all_rows(unpacked.path()));
 
     let corrupt = tempfile::tempdir().unwrap();
@@ -181,11 +182,15 @@ async fn the_catalog_submits_no_trade_even_among_listings() {
     let link = link(&cluster, Identity::Catalog).await;
     let submit = async |operations| {
         let reply = in_time(link.call(|caller| ToReplica::Submit(operations, caller), None)).await.unwrap();
-        reply.map(drop).map_err(ApiError::from).map_err(|error| (error.kind, error.message))
+        reply.map(drop).map_err(ApiError::from).map_err(|error| (error.kind, error.message, error.outcome))
     };
     let list = || Operation::from(listing("B", 1));
     let before = cluster.state.applied_index();
-    let refusal = Err((ErrorKind::Forbidden, format!("{} may not submit this operation", Identity::Catalog)));
+    let refusal = Err((
+        ErrorKind::Forbidden,
+        format!("{} may not submit this operation", Identity::Catalog),
+        Some(CommitStatus::NotApplied),
+    ));
     for operations in [vec![buy(1)], vec![list(), buy(1)], vec![buy(1), list()]] {
         assert_eq!(submit(operations).await, refusal);
     }
@@ -265,7 +270,10 @@ async fn a_member_joins_no_other_cluster() {
     let cluster = Cluster::start(0).await;
     let join = |id: &str| Caller::new().post(url(&cluster, "/admin/join")).json(&json!({"cluster_id": id}));
     refused(join("other"), ErrorKind::WrongCluster, &format!("replica {LEADER} belongs to cluster {CLUSTER}")).await;
-    assert_eq!(join(CLUSTER).send().await.unwrap().status(), 200);
+    let joined = join(CLUSTER).send().await.unwrap();
+    assert_eq!(joined.status(), 200);
+    let incarnation = cluster.node.view.raft_id().incarnation;
+    assert_eq!(joined.json::<Value>().await.unwrap(), json!({"id": LEADER, "incarnation": incarnation}));
 }
 
 #[tokio::test]

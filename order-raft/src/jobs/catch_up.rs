@@ -202,12 +202,16 @@ mod tests {
             absent_after: watch::Sender::default(),
         };
         let observed = async |log_end| {
-            let CaughtUp { leader, by_snapshot, entries, index, .. } = in_time(absences.observe(log_end)).await;
+            let began = Instant::now();
+            let CaughtUp { leader, by_snapshot, entries, index, took_ms } = in_time(absences.observe(log_end)).await;
+            assert!(u128::from(took_ms) <= began.elapsed().as_millis(), "{took_ms}");
             assert_eq!(index, cluster.state.applied_index());
             (leader, by_snapshot, entries)
         };
         absences.note(Healed);
         let returned_at = cluster.state.applied_index();
+        let RaftEvent { term, log, .. } = absences.events.all().remove(0);
+        assert_eq!((term, log.unwrap().last), (cluster.node.status().term, Some(returned_at)));
         assert_eq!(observed(0).await, (LEADER, false, 0), "a leader replays nothing");
 
         let _leader = cluster.follow_idle_leader().await;

@@ -232,6 +232,7 @@ mod tests {
         assert_eq!(log_action(101, 100, (10, 30), None), LogAction::Snapshot);
         assert_eq!(log_action(101, 100, (10, 30), Some(19)), LogAction::Snapshot);
         assert_eq!(log_action(101, 100, (10, 30), Some(20)), LogAction::PurgeThrough(20));
+        assert_eq!(log_action(101, 100, (10, 31), Some(31)), LogAction::PurgeThrough(20));
         assert_eq!(log_action(101, 100, (10, 10), Some(10)), LogAction::PurgeThrough(10));
     }
 

@@ -185,11 +185,18 @@ pub(crate) async fn rejoin(view: Arc<ClusterView>, state: Arc<ReplicatedState>, 
 
 #[cfg(test)]
 mod tests {
-    use bazaar_runtime::storage::disk::Room;
+    use axum::{
+        Json, Router,
+        routing::{get, post},
+    };
+    use bazaar_protocol::config::ReplicaConfig;
+    use bazaar_runtime::{ApiFailure, HttpLimits, serve, storage::disk::Room};
+    use tokio::{net::TcpListener, sync::mpsc};
+    use tokio_util::sync::CancellationToken;
 
     use super::*;
     use crate::{
-        node::tests::{Cluster, in_time, scenes::run_until, wait_until},
+        node::tests::{CLUSTER, Cluster, in_time, scenes::run_until, wait_until},
         replica::Replica,
     };
 
@@ -238,6 +245,40 @@ mod tests {
             }
         })
         .await;
+    }
+
+    #[tokio::test]
+    async fn a_repair_asks_for_a_state_that_its_log_continues_and_that_leaves_room_on_its_disk() {
+        let cluster = Cluster::start(0).await;
+        let purged = in_time(cluster.replica.purger.compact_log()).await.unwrap();
+        cluster.write(Vec::new()).await;
+        let (sender, mut requests) = mpsc::unbounded_channel();
+        let refuse = move |Json(request): Json<StateRequest>| {
+            sender.send(request).unwrap();
+            std::future::ready(ApiFailure::invalid("no state"))
+        };
+        let routes = Router::new().route("/health", get(async || "{}")).route(replacement::STATE_PATH, post(refuse));
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let admin = listener.local_addr().unwrap().to_string().parse().unwrap();
+        tokio::spawn(serve(listener, routes, HttpLimits::default(), CancellationToken::new()));
+        let view = cluster
+            .view_with(|config| config.replicas.push(ReplicaConfig { id: 1, admin, ..config.replicas[0].clone() }));
+        let trigger = RepairTrigger { view, ..cluster.replica.repair_trigger() };
+
+        // An attempt fails without asking if the other replica responds late.
+        let request = in_time(async {
+            loop {
+                trigger.prepare(Part::State, 0).await.unwrap_err();
+                if let Ok(request) = requests.try_recv() {
+                    return request;
+                }
+            }
+        });
+        let StateRequest { cluster_id, through, bytes_max } = request.await;
+        assert_eq!((&*cluster_id, through), (CLUSTER, purged));
+        // It asks for half, and other processes share the disk.
+        let free = free_bytes(&trigger.data);
+        assert!((free / 4..free / 4 * 3).contains(&bytes_max), "{bytes_max} of {free}");
     }
 
     #[tokio::test]

@@ -101,6 +101,7 @@ async fn the_health_of_a_replica_shows_its_frontends_and_the_warnings_of_those_t
         voters: cluster.replica.health().voters,
     };
     assert_eq!(report, expected);
+    assert!(report.quorum_ack_age_ms.is_some());
     leaving.check_health(None, &["a", "b"]).await;
     crashing.check_health(Some(two), &["c"]).await;
     catalog.check_health(Some("127.0.0.1:83"), &["d"]).await;
@@ -198,6 +199,8 @@ async fn the_status_follows_the_role_and_a_follower_is_ready_only_while_it_keeps
     let admin = listen().await;
     let _leader = cluster.follow(&admin.local_addr().unwrap().to_string()).await;
     while client.report().await.unwrap().leader != Some(1) {}
+    let StatusReport { role, term, quorum_ack_age_ms, .. } = replica.reporter.report();
+    assert_eq!((role, term, quorum_ack_age_ms), (Role::Follower, cluster.node.status().term, None));
     assert!(!lacks_space_on_full_disk());
     let silent = "it has not received a recent heartbeat from the leader";
     let Err(CallError::Api(error)) = Caller::new().get_json::<()>(&url, WAIT_MAX).await else { panic!("it is ready") };

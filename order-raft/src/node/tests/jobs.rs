@@ -4,7 +4,7 @@ use std::{pin::pin, time::SystemTime};
 
 use bazaar_protocol::{api::MemberChange, status::events::EventDetails};
 use bazaar_runtime::security::tls::Connector;
-use bazaar_shop::Timestamp;
+use bazaar_shop::{Timestamp, version::FIRST};
 use futures::poll;
 
 use super::{scenes::run_until, *};
@@ -68,7 +68,7 @@ async fn a_replica_measures_the_disks_and_clocks_of_its_fastest_quorum() {
 
 #[tokio::test]
 async fn a_single_replica_records_its_changes_and_sweeps_only_when_needed() {
-    let mut cluster = Cluster::start(0).await;
+    let mut cluster = Cluster::start_with_version(0, FIRST).await;
     a_new_term_a_change_of_voters_and_an_own_snapshot_are_recorded_once_each(&cluster).await;
     cluster._tasks.jobs.shutdown().await;
     a_sweep_is_proposed_only_for_an_expired_hold_and_only_if_it_can_be_stored(&cluster).await;
@@ -77,7 +77,8 @@ async fn a_single_replica_records_its_changes_and_sweeps_only_when_needed() {
 async fn a_new_term_a_change_of_voters_and_an_own_snapshot_are_recorded_once_each(cluster: &Cluster) {
     use EventDetails::{Ready, Snapshot, SnapshotInstalled, VotersChanged};
     let Replica { view, purger, condition, events, state, .. } = &*cluster.replica;
-    let recorded = || cluster.events_where(|it| matches!(it, Ready | Snapshot { .. } | VotersChanged { .. }));
+    let is_change = |it: &EventDetails| matches!(it, Ready | Snapshot { .. } | VotersChanged { .. });
+    let recorded = || cluster.events_where(is_change);
     let snapshot = async || {
         let index = state.applied_index();
         purger.start_snapshot().await.unwrap();
@@ -101,22 +102,27 @@ async fn a_new_term_a_change_of_voters_and_an_own_snapshot_are_recorded_once_eac
     let removed = VotersChanged { voters: vec![LEADER] };
     wait_until("the removal is recorded", || recorded().contains(&removed)).await;
     assert_eq!(recorded(), [Ready, Snapshot { index: own }, promoted, removed]);
+    assert_eq!(cluster.terms_where(is_change), [view.status().term; 4]);
 }
 
 async fn a_sweep_is_proposed_only_for_an_expired_hold_and_only_if_it_can_be_stored(cluster: &Cluster) {
     let Replica { node, state, condition, data, .. } = &*cluster.replica;
+    // The timestamp of these commands is in 1970, so they end no hold.
+    let write = async |operations: Vec<Operation>| {
+        cluster.write_command(&Command { version: FIRST, ..Command::new(operations) }).await.log_index
+    };
     let sweeps = async || {
         let before = state.applied_index();
         assert!(poll!(pin!(sweeper::run(Arc::clone(node)))).is_pending());
-        // The timestamp of this command is in 1970, so it ends no hold.
-        cluster.write_command(&Command::new(Vec::<Operation>::new())).await.log_index - before - 1
+        write(Vec::new()).await - before - 1
     };
     assert_eq!(sweeps().await, 0);
-    cluster.write_command(&Command::new(vec![hold(1)])).await;
+    write(vec![hold(1)]).await;
     *condition.room.lock() = Room::Exhausted;
     assert_eq!(sweeps().await, 0);
 
     let measuring = capacity::run(data.clone(), Arc::clone(state), Arc::clone(condition));
     run_until(measuring, "the free space is measured", || !node.view.is_exhausted()).await;
     assert_eq!((sweeps().await, state.open_holds()), (1, 0));
+    assert_eq!(state.cluster_version(), FIRST, "a sweep finalizes no upgrade");
 }

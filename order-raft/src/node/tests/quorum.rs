@@ -5,6 +5,7 @@ use std::pin::pin;
 use bazaar_protocol::{
     MonotonicTime,
     api::MemberChange,
+    config::LeaseConfig,
     internal::RejoinRequest,
     query::OrderByNumber,
     status::events::{EventDetails, TransferCause},
@@ -348,7 +349,7 @@ async fn only_a_majority_of_voters_from_before_its_term_shortens_the_wait_of_a_n
     let node = &cluster.node;
     let term = node.status().term;
     // The leader itself has promised nothing. No other task runs from here on, and no other voter has responded.
-    let brief = bazaar_protocol::config::LeaseConfig { ttl_ms: 0, ..cluster.config.leases };
+    let brief = LeaseConfig { ttl_ms: 0, ..cluster.config.leases };
     *node.view.peers.promises.lock() = crate::network::Promises::new(brief, MonotonicTime::ZERO);
     let in_own_term = cluster.state.last_applied();
     for (changed, voters, is_over) in
@@ -359,6 +360,24 @@ async fn only_a_majority_of_voters_from_before_its_term_shortens_the_wait_of_a_n
         shorten_wait(&node.view, &node.gate, &members, term);
         assert_eq!(node.gate.has_outlasted_predecessors(term), is_over, "{voters:?} since {changed:?}");
     }
+}
+
+#[tokio::test]
+async fn a_new_leader_waits_for_as_long_as_its_follower_has_backed_earlier_leases() {
+    let cluster = Cluster::start(1).await;
+    let Node { view, gate, .. } = &*cluster.node;
+    let term = view.status().term;
+    let clock = view.peers.clock;
+    let follower = &cluster.followers[0];
+    // The follower's promise ends before the leader's own limit of a full TTL. The leader itself has promised nothing.
+    let promises = |ttl_ms, now| crate::network::Promises::new(LeaseConfig { ttl_ms, ..cluster.config.leases }, now);
+    let promised_at = clock.now();
+    *follower.peers.promises.lock() = promises(HOUR_MS / 2, follower.peers.clock.now());
+    *view.peers.promises.lock() = promises(0, MonotonicTime::ZERO);
+    assert!(view.responds_within(WAIT_MAX, follower.id).await);
+    shorten_wait(view, gate, &view.membership(), term);
+    let minutes = gate.next_change().unwrap().since(promised_at).as_secs() / 60;
+    assert!((29..40).contains(&minutes), "{minutes}");
 }
 
 #[tokio::test]
@@ -437,10 +456,12 @@ async fn the_raft_view_lists_a_replica_once_while_it_is_replaced() {
     let member = Member { peers: mute.local_addr().unwrap().to_string(), ..Member::default() };
     let replacement = RaftId { incarnation: RaftId::initial(2).incarnation + 1, ..RaftId::initial(2) };
     in_time(cluster.replica.view.raft.add_learner(replacement, member, false)).await.unwrap();
+    cluster.replica.view.peers.refusals.note(replacement, "no space");
     let url = format!("http://{}/admin/raft", cluster.config.replica(LEADER).unwrap().admin);
     let view: serde_json::Value = Caller::new().get(url).send().await.unwrap().json().await.unwrap();
     let followers = view["data"]["followers"].as_array().unwrap().iter();
     // Only the replacement has acknowledged nothing.
     let shown = Vec::from_iter(followers.map(|it| (it["id"].as_u64().unwrap(), it["matched"].is_null())));
     assert_eq!((shown.len(), shown[1]), (2, (2, true)), "{view}");
+    assert!(view["data"]["followers"][1]["problem"].is_string(), "{view}");
 }

@@ -85,6 +85,11 @@ impl Cluster {
         self.replica.events.all().into_iter().map(|event| event.details).filter(is_wanted).collect()
     }
 
+    /// The terms with which those events were recorded.
+    pub(crate) fn terms_where(&self, is_wanted: impl Fn(&EventDetails) -> bool) -> Vec<u64> {
+        self.replica.events.all().iter().filter(|event| is_wanted(&event.details)).map(|event| event.term).collect()
+    }
+
     /// The starts and failures of leadership transfers, oldest first.
     pub(crate) fn transfer_events(&self) -> Vec<EventDetails> {
         self.events_where(|it| matches!(it, EventDetails::Transferring { .. } | EventDetails::TransferFailed { .. }))

@@ -62,6 +62,10 @@ async fn a_follower_counts_only_on_a_leader_that_it_hears_and_says_whether_one_c
     assert!(offers_to_lead(&cluster));
     assert_eq!((view.members().leader, view.why_no_progress(Role::Follower)), (Some(1), None));
     wait_until("a leader counts as a quorum", || last_change() == Some(EventDetails::QuorumBack)).await;
+    // The job may have noticed the change during any of the last three terms.
+    let term = view.status().term;
+    let recorded = cluster.terms_where(|it| *it == EventDetails::QuorumBack).pop().unwrap();
+    assert!((term - 2..=term).contains(&recorded), "{recorded} in term {term}");
 }
 
 #[tokio::test]
