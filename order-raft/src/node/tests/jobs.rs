@@ -11,7 +11,10 @@ use super::{scenes::run_until, *};
 use crate::{
     jobs::{capacity, peer_links::LinkKeeper, sweeper},
     network::Dialers,
-    raft::waits::tests::{AGES, hang},
+    raft::{
+        log_store::view::entry_view,
+        waits::tests::{AGES, hang},
+    },
 };
 
 #[tokio::test]
@@ -58,6 +61,7 @@ async fn a_replica_measures_the_disks_and_clocks_of_its_fastest_quorum() {
     assert_eq!(*peers.leads_term.lock(), Some(view.status().term));
     assert!(*peers.sync_time.lock() < AGES && *peers.unsynced_for.lock() < AGES && *peers.read_wait.lock() >= AGES);
     assert!(clock.now() > Timestamp::of(SystemTime::now() + AGES));
+    assert!(clock.now() < Timestamp::of(SystemTime::now() + 3 * AGES));
     assert!(reporter.reported.borrow().is_some());
 
     round([Duration::ZERO; 2]).await;
@@ -106,7 +110,7 @@ async fn a_new_term_a_change_of_voters_and_an_own_snapshot_are_recorded_once_eac
 }
 
 async fn a_sweep_is_proposed_only_for_an_expired_hold_and_only_if_it_can_be_stored(cluster: &Cluster) {
-    let Replica { node, state, condition, data, .. } = &*cluster.replica;
+    let Replica { node, log, state, condition, data, .. } = &*cluster.replica;
     // The timestamp of these commands is in 1970, so they end no hold.
     let write = async |operations: Vec<Operation>| {
         cluster.write_command(&Command { version: FIRST, ..Command::new(operations) }).await.log_index
@@ -123,6 +127,11 @@ async fn a_sweep_is_proposed_only_for_an_expired_hold_and_only_if_it_can_be_stor
 
     let measuring = capacity::run(data.clone(), Arc::clone(state), Arc::clone(condition));
     run_until(measuring, "the free space is measured", || !node.view.is_exhausted()).await;
+    let before = state.applied_index();
+    let began = node.clock.now();
     assert_eq!((sweeps().await, state.open_holds()), (1, 0));
+    // A later time would end holds early.
+    let time = entry_view(&log.entries(Some(before), 1).unwrap()[0], None).unwrap().time.unwrap();
+    assert!((began..=node.clock.now()).contains(&time), "{time:?}");
     assert_eq!(state.cluster_version(), FIRST, "a sweep finalizes no upgrade");
 }

@@ -197,7 +197,8 @@ async fn a_snapshot_purges_the_log_only_on_request_and_only_a_leader_shows_its_p
 /// The cases share a cluster, because starting one takes longer than all of them.
 #[tokio::test]
 async fn the_admin_views_show_the_state_and_the_log_of_a_leader() {
-    let cluster = Cluster::start(2).await;
+    // This leader keeps sending heartbeats, however long its last entry waits.
+    let cluster = Cluster::with_successors().await;
     the_digest_the_inventory_and_the_audit_describe_the_applied_orders(&cluster).await;
     the_raft_view_shows_the_positions_the_followers_and_the_files(&cluster).await;
     the_read_index_is_the_committed_entry_and_comes_with_the_last_one(&cluster).await;
