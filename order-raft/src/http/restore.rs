@@ -333,7 +333,8 @@ mod tests {
             "service": "127.0.0.1:1", "peers": "127.0.0.1:2", "admin": "127.0.0.1:3",
         });
         let plan = json!({
-            "cluster_id": "restored-d", "backup": upload.backup, "last_basket": 5, "members": [member], "old_voters": [[1]],
+            "cluster_id": "restored-d", "backup": upload.backup, "last_basket": 5,
+            "members": [member], "old_voters": [[1]],
         });
         let before = routes.post(RESTORE_PATH, json!({"plan": plan, "discard_orders": "old"}).to_string()).await;
         assert_eq!(
