@@ -188,4 +188,24 @@ mod tests {
         assert_eq!(numbered(Path::new("logs/cache.log"), 2), Path::new("logs/cache-2.log"));
         assert_eq!(numbered(Path::new("cache"), 3), Path::new("cache-3"));
     }
+
+    #[test]
+    fn a_setting_comes_from_its_flag_or_else_from_the_file() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let text = "[frontend]\ncache_size = 7\nread_consistency = 'stale-ok'\nhealth_check_interval_ms = 30\n\
+                    idle_timeout_ms = 4000\ntrade_deadline_ms = 500\n\
+                    [[replica]]\nid = 1\nservice = '127.0.0.1:0'\npeers = '127.0.0.1:0'\nadmin = '127.0.0.1:0'";
+        std::fs::write(&file, text).unwrap();
+        let settings = |flags: &str| {
+            let command = ["bazaar-frontend", "--config", file.path().to_str().unwrap()];
+            let args = Args::try_parse_from(command.into_iter().chain(flags.split_whitespace())).unwrap();
+            let part = configured(&args).unwrap().frontend;
+            let times = [part.health_check_interval_ms, part.idle_timeout_ms, part.trade_deadline_ms];
+            (part.cache_size, part.read_consistency, times)
+        };
+        assert_eq!(settings(""), (7, ReadConsistency::StaleOk, [30, 4_000, 500]));
+        let flags = "--cache-size 8 --read-consistency strong --health-check-interval-ms 40 --idle-timeout-ms 5000 \
+                     --trade-deadline-ms 600";
+        assert_eq!(settings(flags), (8, ReadConsistency::Strong, [40, 5_000, 600]));
+    }
 }

@@ -347,4 +347,28 @@ mod tests {
         assert_eq!(shown(true), ["Warning from a frontend, catalog: /srv is full"]);
         assert_eq!(shown(false), ["Warning from a frontend, catalog: run 'bazaar status' to read it"]);
     }
+
+    #[test]
+    fn an_outage_keeps_its_replicas_and_each_of_its_times_on_the_wall_clock() {
+        let at = MonotonicTime::from_millis;
+        let outage = Outage {
+            lost: 3,
+            last_contact: at(20),
+            last_response: Some(at(10)),
+            noticed: at(30),
+            waited_from: Some(at(15)),
+            successor: Some(2),
+            found: Some(at(40)),
+            first_response: Some(at(50)),
+        };
+        let expected = ObservedOutage {
+            lost: 3,
+            successor: Some(2),
+            last_contact: 1_020.0,
+            noticed: 1_030.0,
+            found: Some(1_040.0),
+            gap: Some((1_015.0, 1_050.0)),
+        };
+        assert_eq!(observed(&outage, |moment| 1_000.0 + moment.since(at(0)).as_millis() as f64), expected);
+    }
 }

@@ -80,6 +80,7 @@ mod tests {
         for found in [1_050.0, 1_039.0] {
             let outage = ObservedOutage { found: Some(found), gap: Some((1_029.5, found + 3.5)), ..outage() };
             let failover = newest(&[outage]).incident.failover.unwrap();
+            assert_eq!([0, 1, 8].map(|step| failover.steps[step].replica), [3, 3, 2]);
             let actions: Vec<Action> = failover.steps.into_iter().map(|step| step.action).collect();
             assert_eq!(actions[..2], [Action::TradesStalled, Action::RouteLost]);
             assert!(matches!(actions[6..], [Action::Ready, Action::RouteFound { .. }, Action::TradeAcknowledged]));
@@ -118,5 +119,13 @@ mod tests {
         assert_eq!(times(ObservedOutage { gap: Some((1_031.0, 1_053.5)), ..outage() }), [None, Some(1_031.0)]);
         // The frontend has switched straight to the new leader.
         assert_eq!(times(ObservedOutage { noticed: 1_050.0, ..outage() }), [Some(1_030.0), None]);
+    }
+
+    #[test]
+    fn no_trade_is_acknowledged_before_the_election_even_if_nothing_later_is_recorded() {
+        let mut failover = newest(&[]).incident.failover.unwrap();
+        failover.steps.clear();
+        add_steps(&ObservedOutage { gap: Some((1_029.5, 1_039.0)), ..outage() }, &mut failover);
+        assert_eq!(failover.time_of(|action| *action == Action::TradeAcknowledged), Some(1_040.0));
     }
 }

@@ -185,6 +185,7 @@ mod tests {
             replicas[2].raft = last_report;
             let lanes = Lanes::of(&replicas);
             assert_eq!([38, 39, 41].map(|index| lanes.cell(&lanes.rows[2], index)), expected);
+            assert_eq!(lanes.leaders, [(7, 3), (8, 2)].into());
         }
     }
 

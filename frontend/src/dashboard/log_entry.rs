@@ -39,7 +39,11 @@ fn is_visible(item: &Value, sender: &Sender) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use axum::{Router, http::HeaderMap, routing::get};
+    use axum::{
+        Router,
+        http::{HeaderMap, Uri},
+        routing::get,
+    };
     use bazaar_protocol::config::AuthConfig;
     use bazaar_runtime::{
         Auth, HttpLimits,
@@ -66,7 +70,11 @@ mod tests {
             {"text": "members", "voters": [1]},
         ]);
         let page = json!({"data": [{"index": 5, "term": 1, "committed": true, "kind": "mixed", "items": items}]});
-        let routes = Router::new().route("/admin/log", get(async move || axum::Json(page)));
+        let respond = async move |uri: Uri| {
+            assert!(matches!(uri.query(), Some("after=4&limit=1" | "after=3&limit=1")), "{uri}");
+            axum::Json(page)
+        };
+        let routes = Router::new().route("/admin/log", get(respond));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let admin = listener.local_addr().unwrap().to_string();
         tokio::spawn(serve(listener, routes, HttpLimits::default(), CancellationToken::new()));

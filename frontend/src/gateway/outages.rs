@@ -203,4 +203,14 @@ mod tests {
         assert_eq!((outage.last_contact, outage.last_response), (at(20), Some(at(10))));
         assert_eq!(outage.first_response, Some(at(3_040)));
     }
+
+    #[test]
+    fn a_late_response_from_the_old_leader_shortens_the_gap() {
+        let mut outages = Outages::default();
+        outages.observe(at(10), Signal::Response, Some(3), || None);
+        outages.observe(at(20), Signal::None, None, || Some(at(15)));
+        outages.observe(at(30), Signal::Response, None, || None);
+        outages.observe(at(40), Signal::Response, Some(2), || None);
+        assert_eq!(outages.all().next().unwrap().gap(), Some((at(30), at(40))));
+    }
 }

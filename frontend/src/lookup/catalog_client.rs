@@ -243,4 +243,16 @@ mod tests {
         let lookup = client.stock(Fetch { name: "A".parse().unwrap(), for_cache: false }, Consistency::Current);
         assert_eq!(lookup.now_or_never().map(Result::unwrap_err), Some(unavailable(&"not connected")));
     }
+
+    /// The link lets only a lookup of a current value wait for an announced change.
+    #[tokio::test]
+    async fn a_queued_lookup_keeps_its_consistency() {
+        let address = bazaar_protocol::config::CatalogConfig::default().service;
+        let (client, mut queue) = CatalogClient::new(Caller::new(), address, ReadConsistency::Strong, Duration::ZERO);
+        for consistency in [Consistency::Current, Consistency::Stale] {
+            let lookup = client.stock(Fetch { name: "A".parse().unwrap(), for_cache: false }, consistency);
+            assert!(lookup.now_or_never().is_none());
+            assert_eq!(queue.try_recv().unwrap().consistency, consistency);
+        }
+    }
 }

@@ -213,7 +213,7 @@ async fn a_keep_alive_needs_a_newer_confirmation_from_the_leader_and_nothing_lef
     for (current_at, after, expected) in
         [(later, 5, true), (later, 4, false), (Some(began), 5, false), (None, 5, false)]
     {
-        let mut ring = starting_after(5);
+        let mut ring = Ring::starting_after(Progress { events: 9, orders: 5 }, None);
         ring.current_at = current_at;
         hub.ring.send_replace(Some(ring));
         assert_eq!(subscribe(&hub, after).was_current_after(began), expected, "{current_at:?}, {after}");

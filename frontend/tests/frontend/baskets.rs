@@ -1,9 +1,9 @@
 //! Baskets with many lines.
 
 use bazaar_shop::{
-    Operation, StockName,
+    IdempotencyKey, Operation, Quantity, StockName,
     limits::{BASKET_LINES_MAX, BASKET_LINES_USUAL},
-    operation::{BasketAction, BasketRequest, NewBasket},
+    operation::{Actor, BasketAction, BasketRequest, NewBasket, Return},
 };
 use serde_json::{Value, json};
 
@@ -109,4 +109,20 @@ async fn a_condition_that_would_be_ignored_or_an_invalid_hold_is_400_and_is_not_
     bazaar.post("/baskets", sale).await.assert_invalid("only buys can be held");
     assert_eq!(bazaar.shared.world().operations, []);
     bazaar.get("/baskets?token=two%20words").await.assert_invalid("1 to 32");
+}
+
+#[tokio::test]
+async fn a_return_and_a_confirmation_reach_the_leader_with_their_own_numbers() {
+    let bazaar = bazaar().await;
+    for (path, body) in [("/orders/7/returns", r#"{"quantity":2}"#), ("/baskets/8/confirm", r#"{"version":3}"#)] {
+        send(bazaar.post_to(path).header("idempotency-key", "k").body(body)).await;
+    }
+    let key = IdempotencyKey::new("k").unwrap();
+    let quantity = Some(Quantity::new(2).unwrap());
+    let action = BasketAction::Confirm { version: Some(3) };
+    let expected = [
+        Operation::Return(Return { key: key.clone(), number: 7, quantity, restock: true, actor: Actor::Admin }),
+        Operation::OnBasket(BasketRequest { key, id: 8, action, actor: Actor::Admin, lines: None }),
+    ];
+    assert_eq!(bazaar.shared.world().operations, expected);
 }

@@ -88,6 +88,10 @@ async fn a_failed_trade_with_the_legacy_fields() {
     assert_eq!((poor.status, poor.json()), (409, serde_json::json!({"order_no": -1, "message": "Trade failed!"})));
     let malformed = bazaar.post("/orders", trade("GameStart", "0")).await;
     assert_failed(&malformed, 400, BAD_QUANTITY);
+    // Either field marks a request as a legacy one.
+    for (body, missing) in [(r#"{"trade_type":"buy"}"#, "`stock_name`"), (r#"{"stock_name":"A"}"#, "`trade_type`")] {
+        assert_failed(&bazaar.post("/orders", body.replace('}', r#","quantity":1}"#)).await, 400, missing);
+    }
     let impatient = bazaar.impatient_frontend().await;
     impatient.lose_leader().await;
     let late = impatient.post("/orders", trade("GameStart", "1")).await;
@@ -135,6 +139,7 @@ async fn a_trade_as_a_form() {
         (response.status, order["transaction_number"].as_u64(), order["stock_version"].as_u64()),
         (200, Some(1), Some(2))
     );
+    assert_eq!((order["name"].as_str(), order["quantity"].as_u64()), (Some("GameStart"), Some(3)));
     assert!(!response.header("idempotency-key").is_empty());
     for (body, reason) in [
         ("", "missing field `name`"),
@@ -144,6 +149,9 @@ async fn a_trade_as_a_form() {
     ] {
         form(&bazaar, body).await.assert_invalid(reason);
     }
+    let outdated = bazaar.post_to("/order").header("if-match", "\"1@bazaar-1\"");
+    let outdated = send(outdated.body("name=GameStart&quantity=3&order_type=sell")).await;
+    outdated.assert_error(412, "stock_changed", "its version is 2");
     bazaar.post("/order", "{}").await.assert_error(415, "unsupported_media_type", "x-www-form-urlencoded");
 }
 

@@ -1,6 +1,7 @@
 //! Order reads
 
 use bazaar_protocol::query::Query;
+use bazaar_shop::{IdempotencyKey, Outcome, order::StoredOutcome};
 use serde_json::json;
 
 use crate::fakes::{BAD_KEY, BAD_NAME, Bazaar, bazaar};
@@ -82,6 +83,11 @@ async fn a_key_returns_the_result_of_its_trade() {
         rejected.json()["data"],
         json!({"type": "rejection", "rejection": {"kind": "insufficient_quantity", "message": "insufficient quantity: 0 available", "available": 0}})
     );
+    let outcome = Outcome::Listed { stock_version: 4, shortfall: 2 };
+    let stored = StoredOutcome { fingerprint: 0, log_index: 1, outcome };
+    bazaar.shared.world().outcomes.insert(IdempotencyKey::new("delivery").unwrap(), stored);
+    let listed = bazaar.get("/orders/by-key/delivery").await;
+    assert_eq!(listed.json()["data"], json!({"type": "stock_change", "stock_version": 4}));
     let unknown = bazaar.get("/orders/by-key/nobody%2Fever").await;
     assert_eq!((unknown.status, unknown.kind().as_str()), (404, "key_not_found"));
     bazaar.get("/orders/by-key/%00").await.assert_invalid(BAD_KEY);
@@ -118,6 +124,8 @@ async fn pages_have_the_right_orders_in_both_directions() {
 #[tokio::test]
 async fn a_scanned_page_keeps_its_limit_and_has_a_cursor_only_if_orders_may_follow() {
     let bazaar = bazaar().await;
+    let empty = bazaar.get("/orders?order=desc&limit=1").await.json();
+    assert_eq!((&empty["data"], &empty["next_before"]), (&json!([]), &json!(null)));
     for name in ["BoarCo", "GameStart", "BoarCo", "GameStart", "BoarCo"] {
         bazaar.shared.world().add_order(name, "alice");
     }

@@ -71,9 +71,12 @@ async fn an_invalid_request_says_nothing_about_its_key() {
     })
     .await;
     let too_large = bazaar.post_to("/orders").header("idempotency-key", "k").body(" ".repeat(20_000));
+    // Only the body could say whether a change has a key.
+    let change = bazaar.post_to("/admin/stocks").body(r#"{"action":"remove","name":"GameStart","key":"k"}"#);
     let two_keys = bazaar.post_to("/orders").header("idempotency-key", "k").header("idempotency-key", "k").body(TRADE);
     for (request, status, kind, reason) in [
         (too_large, 413, "payload_too_large", "request body is larger than"),
+        (change, 403, "forbidden", "this cluster has no tokens"),
         (two_keys, 400, "invalid_request", "more than one Idempotency-Key header"),
     ] {
         let response = send(request).await;

@@ -3,9 +3,9 @@
 use bazaar_protocol::{
     api::StockList,
     limits::{PAGE_ORDERS_DEFAULT, PAGE_ORDERS_MAX, PAGE_STOCKS_DEFAULT, PAGE_STOCKS_MAX},
-    query::Query,
+    query::{FindEvents, Query},
 };
-use bazaar_shop::{AccountId, Order, Stock, inventory::AccountPosition, limits::BASKET_LINES_MAX};
+use bazaar_shop::{AccountId, Order, Stock, Timestamp, inventory::AccountPosition, limits::BASKET_LINES_MAX};
 use serde_json::{Value, json};
 
 use crate::fakes::{Bazaar, World, bazaar, filling::numbered_name};
@@ -142,12 +142,24 @@ async fn pages_of_holds_have_every_match_even_after_a_short_or_an_empty_page() {
 #[tokio::test]
 async fn pages_of_an_account_have_every_position() {
     let bazaar = bazaar().await;
-    let position = |number| (numbered_name(number), AccountPosition { quantity: 1, held: 0 });
+    let position = |number| (numbered_name(number), AccountPosition { quantity: 5, held: 2 });
     bazaar.shared.world().positions = (0..MANY).map(position).collect();
     let names: Vec<Value> = (0..MANY).map(|number| json!(numbered_name(number))).collect();
     for (limit, size) in LIMITS {
         assert_eq!(walk(&bazaar, "/accounts/alice", limit, "name").await, full_pages(&names, size));
     }
+    let account = json!({"id": "alice", "positions": [{"name": "S000000", "quantity": 5, "held": 2}]});
+    assert_eq!(bazaar.get("/accounts/alice?limit=1").await.json(), json!({"data": account, "next_after": "S000000"}));
+}
+
+#[tokio::test]
+async fn every_filter_for_events_reaches_the_leader() {
+    let bazaar = bazaar().await;
+    bazaar.get("/events?name=BoarCo&account=alice&after=3&limit=4&since=1970-01-01T00:00:05Z").await;
+    let name = Some("BoarCo".parse().unwrap());
+    let account = Some(AccountId::new("alice").unwrap()).into();
+    let expected = FindEvents { name, account, after: 3, since: Some(Timestamp::from_millis(5_000)), limit: 4 };
+    assert_eq!(bazaar.shared.world().queries.last(), Some(&expected.into()));
 }
 
 #[tokio::test]

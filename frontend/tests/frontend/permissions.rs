@@ -251,9 +251,11 @@ fn check_identity(operation: &Operation, sender: Sender, case: &Case) {
     let account = if case.needs.contains(&Bob) { Some("bob") } else { sender.account() };
     let account = account.map(|account| AccountId::new(account).unwrap());
     let actor = account.clone().map_or(if sender.has("admin") { Actor::Admin } else { Actor::Token }, Actor::Bound);
+    // A retry is compared with what the client has sent, which excludes an account that came from its token.
+    let owner = (&account, account.is_some() && !case.needs.contains(&Bob));
     match operation {
-        Operation::Trade(trade) => assert_eq!(trade.account, account, "{what}"),
-        Operation::Basket(basket) => assert_eq!(basket.account, account, "{what}"),
+        Operation::Trade(trade) => assert_eq!((&trade.account, trade.is_account_implied), owner, "{what}"),
+        Operation::Basket(basket) => assert_eq!((&basket.account, basket.is_account_implied), owner, "{what}"),
         Operation::OnBasket(request) => assert_eq!(request.actor, actor, "{what}"),
         Operation::Return(request) => assert_eq!(request.actor, actor, "{what}"),
         Operation::Listing(_) => {}

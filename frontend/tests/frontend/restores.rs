@@ -195,6 +195,8 @@ async fn a_basket_of_another_cluster_is_not_returned() {
     // No other basket can have this id, so a request need not name its cluster.
     send(bazaar.post_to("/baskets/1/returns")).await;
     assert_eq!(bazaar.shared.world().operations.len(), 1);
+    send(bazaar.post_to("/baskets/1/returns").header("x-cluster-id", "restored-1")).await;
+    assert_eq!(bazaar.shared.world().operations.len(), 2);
 }
 
 #[tokio::test]

@@ -1,6 +1,6 @@
 //! Slow request bodies and idle connections
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -44,6 +44,7 @@ async fn a_trade_with_a_slow_body_is_408_and_not_executed() {
 #[tokio::test]
 async fn idle_connections_are_closed_after_the_configured_time() {
     let bazaar = bazaar_with("idle_timeout_ms = 1000").await;
+    let opened = Instant::now();
     let mut stream = TcpStream::connect(bazaar.public).await.unwrap();
     let request = "GET /stocks/GameStart HTTP/1.1\r\nhost: x\r\n\r\n";
     stream.write_all(request.as_bytes()).await.unwrap();
@@ -51,6 +52,7 @@ async fn idle_connections_are_closed_after_the_configured_time() {
     let closed = tokio::time::timeout(TIMEOUT, stream.read_to_string(&mut response)).await;
     closed.expect("the connection is not closed in time").unwrap();
     assert!(response.starts_with("HTTP/1.1 200 "), "{response}");
+    assert!(opened.elapsed() >= Duration::from_secs(1), "the connection was closed early");
     let default = Duration::from_millis(bazaar_protocol::config::FrontendConfig::default().idle_timeout_ms);
     assert!(default > Duration::from_secs(60), "the default must be longer than the 60 s of most load balancers");
 }

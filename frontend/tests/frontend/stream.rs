@@ -55,7 +55,7 @@ impl Follower {
     }
 
     /// The next event or comment.
-    async fn block(&mut self) -> String {
+    pub(crate) async fn block(&mut self) -> String {
         loop {
             if let Some((block, _)) = self.text[self.read..].split_once("\n\n") {
                 self.read += block.len() + 2;
@@ -145,7 +145,9 @@ async fn a_client_that_reconnects_before_the_first_order_misses_nothing() {
     drop(first);
     trade(&bazaar, 2).await;
     assert_eq!(start, "event: start\nid: 2@bazaar-1\ndata:{\"cluster_id\":\"bazaar-1\"}");
-    assert_eq!(reopen(&bazaar, "2@bazaar-1").await.numbers(2).await, [3, 4]);
+    let mut second = reopen(&bazaar, "2@bazaar-1").await;
+    assert_eq!(second.block().await, start);
+    assert_eq!(second.numbers(2).await, [3, 4]);
 }
 
 #[tokio::test]
@@ -454,10 +456,12 @@ async fn a_stream_starts_again_if_the_leader_has_other_orders_under_the_same_num
     let mut follower = Follower::open(&bazaar, "").await;
     trade(&bazaar, 2).await;
     assert_eq!(follower.numbers(2).await, [1, 2]);
-    bazaar.shared.world().orders[1].time = bazaar_shop::Timestamp::from_millis(12_345);
-    let reset = async { while !follower.block().await.starts_with("event: reset") {} };
-    timeout(WAIT_MAX, reset).await.expect("the stream starts again");
-    assert_eq!(follower.numbers(2).await, [1, 2]);
+    for millis in [12_345, 23_456] {
+        bazaar.shared.world().orders[1].time = bazaar_shop::Timestamp::from_millis(millis);
+        let reset = async { while !follower.block().await.starts_with("event: reset") {} };
+        timeout(WAIT_MAX, reset).await.expect("the stream starts again");
+        assert_eq!(follower.numbers(2).await, [1, 2]);
+    }
 }
 
 #[tokio::test]

@@ -7,7 +7,10 @@ use bazaar_test_support::wait_until;
 use serde_json::json;
 use tempfile::TempDir;
 
-use crate::fakes::{Bazaar, process, send};
+use crate::{
+    fakes::{Bazaar, process, send},
+    stream::Follower,
+};
 
 const TRADE: &str = r#"{"name":"BoarCo","type":"sell","quantity":1}"#;
 
@@ -68,6 +71,30 @@ async fn each_request_counts_once_under_its_type_and_its_status() {
         );
     }
     assert_eq!(metrics(&bazaar, ["failures_total{kind=\"order_not_found\"}"]).await, [1]);
+    bazaar.post("/orders/batch", batch(3).replace("BoarCo", "Nobody").replace("k0", "k3")).await;
+    assert_eq!(metrics(&bazaar, ["failures_total{kind=\"stock_not_found\"}"]).await, [3]);
+}
+
+#[tokio::test]
+async fn the_metrics_of_streams_count_each_client_and_only_the_orders_that_it_gets() {
+    let (bazaar, _directory) = process("", "").await;
+    bazaar.post("/orders/batch", batch(3)).await;
+    let mut followers = Vec::new();
+    for (after, first, numbers) in [("1", "event: start", &[2, 3][..]), ("1@other-1", "event: reset", &[1, 2, 3])] {
+        let url = format!("http://{}/orders/stream?after={after}", bazaar.public);
+        let mut follower = Follower::sent(bazaar.client.get(url)).await;
+        assert!(follower.block().await.starts_with(first));
+        assert_eq!(follower.numbers(numbers.len()).await, numbers);
+        followers.push(follower);
+    }
+    assert_eq!(metrics(&bazaar, ["streams_open", "stream_events_total"]).await, [2, 5]);
+    followers.pop();
+    // The frontend notices a disconnected client when it sends something.
+    let after_the_end = async || {
+        bazaar.post("/orders", TRADE).await;
+        Some(metrics(&bazaar, ["streams_open"]).await).filter(|open| *open != [2])
+    };
+    assert_eq!(wait_until("a stream has ended", after_the_end).await.unwrap(), [1]);
 }
 
 #[tokio::test]
@@ -84,17 +111,19 @@ async fn the_metrics_of_the_cache_follow_its_lookups_its_invalidations_and_its_l
     assert_eq!(counted, ["hit", "miss", "bypass"].map(|wanted| statuses.iter().filter(|it| *it == wanted).count()));
     assert_eq!(metrics(&bazaar, ["cache_entries", "cache_capacity", "cache_refused_fills_total"]).await, [1, 5, 0]);
 
+    let fetches = bazaar.shared.fetches();
     send(bazaar.client.post(format!("http://{}/invalidation/GameStart", bazaar.internal))).await;
     let invalidation = CatalogToFrontend::Invalidate(InvalidatedStocks::Named(Vec::new()));
     bazaar.shared.world().link.as_ref().unwrap().0.send(&invalidation, None);
     until_metric(&bazaar, "cache_invalidations_total", 2).await;
 
     bazaar.shared.world().cacheable = false;
-    let is_refused = async || {
+    let refusals = async || {
         bazaar.get("/stocks/GameStart").await;
-        (metrics(&bazaar, ["cache_refused_fills_total"]).await != [0]).then_some(())
+        Some(metrics(&bazaar, ["cache_refused_fills_total"]).await[0]).filter(|count| *count != 0)
     };
-    wait_until("a refused fill is counted", is_refused).await.unwrap();
+    let refused = wait_until("a refused fill is counted", refusals).await.unwrap();
+    assert!(refused <= bazaar.shared.fetches() - fetches, "{refused} refusals");
 
     until_metric(&bazaar, "cache_leased", 1).await;
     bazaar.shared.world().lease_millis = 0;

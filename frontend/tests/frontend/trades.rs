@@ -1,5 +1,7 @@
 //! `POST /orders` and `POST /orders/batch`
 
+use std::time::{Duration, Instant};
+
 use bazaar_protocol::limits::BATCH_TRADES_MAX;
 use serde_json::{Value, json};
 
@@ -119,15 +121,15 @@ async fn clients_do_not_notice_a_change_of_the_leader() {
 async fn without_a_leader_a_trade_fails_at_its_deadline() {
     let bazaar = bazaar_with("trade_deadline_ms = 300").await;
     bazaar.lose_leader().await;
+    let sent = Instant::now();
     let response = bazaar.post_keyed("k1", BUY_3).await;
     response.assert_error(503, "no_leader", NO_LEADER);
+    assert!(sent.elapsed() >= Duration::from_millis(250), "the frontend has given up early");
     assert_eq!((response.header("retry-after"), response.header("idempotency-key")), ("1", "k1"));
     assert_eq!(response.json()["error"]["outcome"], "unknown");
     let not_ready = || async { Some(bazaar.get("/readyz?trading=true").await).filter(|ready| ready.status == 503) };
-    assert_eq!(
-        bazaar_test_support::wait_until("the frontend is not ready", not_ready).await.unwrap().kind(),
-        "no_leader"
-    );
+    let probe = bazaar_test_support::wait_until("the frontend is not ready", not_ready).await.unwrap();
+    assert_eq!((probe.kind().as_str(), &probe.json()["error"]["cluster_id"]), ("no_leader", &json!("bazaar-1")));
 }
 
 #[tokio::test]

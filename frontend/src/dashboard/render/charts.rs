@@ -93,4 +93,11 @@ mod tests {
         assert_eq!(points(&[], |sample| sample.trades, 10.0), "");
         assert_eq!([0.0, 10.0, 11.0, 201.0, 864.0].map(axis_top), [10.0, 10.0, 20.0, 500.0, 1_000.0]);
     }
+
+    #[test]
+    fn a_chart_without_samples_shows_no_traffic() {
+        let html = chart("Trades", &[], |sample| sample.trades).into_string();
+        let zero = rate(0.0);
+        assert!(html.contains(&format!("<strong>{zero}<")) && html.contains(&format!("was {zero}\"")), "{html}");
+    }
 }

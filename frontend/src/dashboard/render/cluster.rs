@@ -167,6 +167,17 @@ mod tests {
     use crate::dashboard::fixtures;
 
     #[test]
+    fn the_banner_has_the_style_of_the_clusters_state() {
+        use ClusterState::*;
+        for condition in [Healthy, Degraded, Unavailable, Unknown] {
+            let mut view = fixtures::view();
+            view.condition.state = condition;
+            let html = state(&view).into_string();
+            assert!(html.contains(&format!("class=\"banner {condition:?}\"").to_lowercase()), "{html}");
+        }
+    }
+
+    #[test]
     fn the_diagram_shows_roles_and_the_route_of_trades() {
         let mut view = fixtures::view();
         fixtures::stop(&mut view.replicas[0], Absence::Down("refused".into()));

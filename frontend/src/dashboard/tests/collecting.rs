@@ -3,17 +3,21 @@
 use std::fs;
 
 use bazaar_protocol::{
-    api::frontends::{FrontendLink, LinkState},
+    api::{
+        frontends::{FrontendLink, LinkState},
+        leases::HolderStatus,
+    },
     status::{
         events::{EventDetails, RaftEvent},
         health::{Absence, CatalogProblem, ClusterState},
+        incidents::SHOWN_MAX,
     },
 };
 use bazaar_test_support::wait_until;
 
 use super::*;
 use crate::dashboard::{
-    collect::EVENTS_KEPT_MAX,
+    collect::{EVENTS_KEPT_MAX, unix_ms},
     control::{Playground, ProcessState},
 };
 
@@ -24,7 +28,9 @@ fn stop(cluster: &Cluster, id: ReplicaId) {
 #[tokio::test]
 async fn a_view_has_every_replica_in_order_and_the_leader_is_asked_last() {
     let (cluster, mut collector) = Cluster::start(true).await;
+    let began = unix_ms();
     let view = cluster.view(&mut collector, None).await;
+    assert!((began..=unix_ms()).contains(&view.at_unix_ms), "{}", view.at_unix_ms);
     // A request from an attempt that has timed out can come first.
     let asked = cluster.world.lock().asked.clone();
     assert!(asked.ends_with(&[3, 3]), "{asked:?}");
@@ -93,6 +99,24 @@ async fn the_state_of_the_cluster_counts_this_frontend_beside_those_that_the_rep
         let condition = cluster.view(&mut collector, None).await.condition;
         assert!(condition.state == ClusterState::Degraded && condition.summary.contains(problem), "{condition:?}");
     }
+}
+
+#[tokio::test]
+async fn a_frontend_that_the_catalog_has_lost_is_reported_without_its_address() {
+    let (cluster, mut collector) = Cluster::start(true).await;
+    let link = HolderStatus::disconnected("not connected to the catalog");
+    cluster.world.lock().at_catalog = Some(vec![FrontendStatus { public: "secret:80".into(), link }]);
+    let summary = cluster.view(&mut collector, None).await.condition.summary;
+    assert!(summary.contains("not connected to the catalog") && !summary.contains("secret"), "{summary}");
+}
+
+#[tokio::test]
+async fn a_view_counts_the_incidents_that_it_leaves_out() {
+    let (cluster, mut collector) = Cluster::start(true).await;
+    let event = |at| RaftEvent::new(at as u64, 7, EventDetails::Resumed);
+    cluster.replica(1).events = (0..SHOWN_MAX + 2).map(event).collect();
+    let view = cluster.view(&mut collector, None).await;
+    assert_eq!((view.incidents.len(), view.incidents_left_out), (SHOWN_MAX, 2));
 }
 
 #[tokio::test]

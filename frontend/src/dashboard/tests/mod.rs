@@ -14,7 +14,7 @@ use axum::{
 };
 use bazaar_protocol::{
     ReplicaId,
-    api::{Health, MemberView, Role, ServiceAddress},
+    api::{Health, MemberView, Role, ServiceAddress, leases::FrontendStatus},
     config::{ClusterConfig, ReadConsistency},
     internal::{ClientHello, Protocol, StatusReport, ToReplica},
 };
@@ -49,6 +49,8 @@ struct World {
     replicas: BTreeMap<ReplicaId, ReplicaState>,
     /// The replicas whose admin listener got a request, in order.
     asked: Vec<ReplicaId>,
+    /// The frontends that the catalog reports. `None` makes that request fail.
+    at_catalog: Option<Vec<FrontendStatus>>,
 }
 
 struct Cluster {
@@ -62,7 +64,13 @@ impl Cluster {
     /// Starts a healthy cluster, and returns it with the collector of a frontend.
     async fn start(is_linked: bool) -> (Self, Collector) {
         let world = Arc::<Mutex<World>>::default();
-        let catalog = serve(Router::new().route("/readyz", get(async || "ready\n"))).await;
+        let shared = Arc::clone(&world);
+        let frontends = move || {
+            let known = shared.lock().at_catalog.clone();
+            std::future::ready(known.map(|data| Json(json!({ "data": data }))).ok_or(StatusCode::NOT_FOUND))
+        };
+        let routes = Router::new().route("/readyz", get(async || "ready\n")).route("/frontends", get(frontends));
+        let catalog = serve(routes).await;
         let mut text = format!("[catalog]\nservice = '{catalog}'\n");
         let mut members = BTreeMap::new();
         for id in VOTERS.into_iter().chain([NEWCOMER]) {

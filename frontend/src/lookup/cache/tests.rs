@@ -120,6 +120,7 @@ fn a_cached_stock_is_a_hit_with_the_documented_body() {
 #[test]
 fn a_cache_of_size_0_bypasses_every_lookup() {
     let mut cache = Cache::new(0);
+    assert_eq!(cache.capacity(), 0);
     renew(&mut cache, 0, LEASE_MS, 1);
     fill(&mut cache, "A");
     assert_eq!(cache.lookup(&name("A"), at(3)), Lookup::Bypass);

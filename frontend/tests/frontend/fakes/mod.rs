@@ -574,7 +574,9 @@ async fn connect_replica(State((id, shared)): State<Replica>, request: Request) 
         return Err(ApiFailure::new(ErrorKind::Overloaded, "hidden"));
     }
     let cluster = shared.world().cluster_id.parse().unwrap();
-    let (response, mut link) = Hello::<ClientHello>::of(&request, Identity::Replica(id), &cluster)?.accept(&cluster);
+    let hello = Hello::<ClientHello>::of(&request, Identity::Replica(id), &cluster)?;
+    assert!(hello.details.wants_status || hello.cluster.is_some(), "a link for queries must name its cluster");
+    let (response, mut link) = hello.accept(&cluster);
     let closing = shared.world().links.clone();
     tokio::spawn(closing.run_until_cancelled_owned(async move {
         while let Some((message, _)) = link.receive().await {

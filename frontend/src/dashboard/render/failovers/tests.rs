@@ -56,6 +56,7 @@ fn each_picture_shows_the_moment_of_its_step() {
         let route = picture.route.map(|id| format!("trades>{id}"));
         moments.push(states.chain(arrows).chain(route).collect::<Vec<_>>().join(", "));
         assert_eq!(picture.replicas[3].1.look, Look::Unrecorded);
+        assert_looks(&picture);
     }
     let expected = [
         "follower 7, follower 7, no response, trades>3",
@@ -107,6 +108,7 @@ fn the_return_of_a_follower_is_a_timeline() {
     let html =
         shown(0, &[RaftEvent::new(10, 7, EventDetails::QuorumLost), RaftEvent::new(60, 7, EventDetails::QuorumBack)]);
     assert!(html.contains("leader, term 7, no quorum") && html.contains("pre-vote"), "{html}");
+    assert!(html.contains("a majority can vote and store entries again"), "{html}");
 }
 
 #[test]
@@ -129,19 +131,34 @@ fn a_replay_has_a_frame_for_each_step_with_its_time_and_its_picture() {
     ];
     assert_eq!(summary(&frames[0]), "plain, before, follower");
     assert_eq!(Vec::from_iter(frames[3..].iter().map(summary)), expected);
+    assert!(frames[4].contains(">RequestVote<") && frames[5].contains(">vote granted<"), "{html}");
+    let reasons = [
+        "acknowledges a trade only",
+        "holds the trades back",
+        "connections have closed",
+        "votes for itself",
+        "one vote per term",
+        "no other replica can win",
+        "an entry of its own term",
+        "trusts the leader",
+        "happens only once",
+    ];
+    for (frame, reason) in frames[1..].iter().zip(reasons) {
+        assert!(between(frame, "data-explanation=\"", "\"").contains(reason), "{reason}: {frame}");
+    }
     assert!(html.contains("data-completes=\"election\"") && !html.contains("<tr class=\"lane"), "{html}");
 }
 
 #[test]
 fn a_catch_up_says_how_it_was_done_and_shows_a_cut_only_until_it_heals() {
-    for (comeback, by_snapshot, entries, figure, experiments, cut_frames) in [
-        (Action::Healed, false, 1, "log replay", &["replay"][..], 1),
-        (Action::Restarted, true, 0, "snapshot", &["snapshot"], 0),
-        (Action::Resumed, false, 0, "", &[], 0),
+    for (comeback, by_snapshot, entries, figure, experiments, cut_frames, reasons) in [
+        (Action::Healed, false, 1, "log replay", &["replay"][..], 1, ["Messages pass again", "both logs share"]),
+        (Action::Restarted, true, 0, "snapshot", &["snapshot"], 0, ["from the disk", "After the snapshot"]),
+        (Action::Resumed, false, 0, "", &[], 0, ["where it was paused", "already has all"]),
     ] {
         let result = CaughtUp { leader: 3, by_snapshot, entries, index: 40, took_ms: 5 };
-        let steps = [(3, Action::QuorumLost), (1, comeback), (1, Action::CaughtUp(result))];
-        let steps = steps.map(|(replica, action)| Step::new(0.0, replica, action)).into();
+        let steps = [(10.0, 3, Action::QuorumLost), (12.0, 1, comeback), (17.0, 1, Action::CaughtUp(result))];
+        let steps = steps.map(|(at, replica, action)| Step::new(at, replica, action)).into();
         let catch_up = CatchUp { replica: 1, old_term: 7, term: 7, steps };
         let timeline = catch_up_timeline(&catch_up, &[1, 2, 3], &History::default()).unwrap();
         let figures = timeline.figures.into_string();
@@ -149,6 +166,13 @@ fn a_catch_up_says_how_it_was_done_and_shows_a_cut_only_until_it_heals() {
         assert_eq!((how.unwrap_or_default().0, &timeline.experiments[..]), (figure, experiments));
         let frames = Vec::from_iter(timeline.frames.into_iter().map(Markup::into_string));
         assert_eq!(frames.iter().filter(|frame| frame.contains("link cut")).count(), cut_frames);
+        assert_eq!(frames[0].contains(">cut off<"), cut_frames > 0);
+        assert!(frames[1].contains(reasons[0]) && frames[2].contains(reasons[1]), "{frames:?}");
+        let last = &frames[2];
+        let arrow = if entries > 0 { ">log entries<" } else { ">AppendEntries<" };
+        assert!(last.contains("<time>7 ms<") && last.contains(arrow), "{last}");
+        assert!(last.contains("replica 1, follower, term 7"), "{last}");
+        assert_eq!(last.matches("aria-label=\"replica ").count(), 3, "{last}");
         assert!(!frames.concat().contains("<tr class=\"lane"), "only the live logs can be opened");
     }
 }
@@ -165,6 +189,23 @@ fn describe(picture: &Picture) -> String {
     nodes.chain(arrows).chain(checks).collect::<Vec<_>>().join(", ")
 }
 
+/// Checks that the colour of each node agrees with its text.
+#[track_caller]
+fn assert_looks(picture: &Picture) {
+    for node in picture.replicas.iter().map(|(_, node)| node).chain([&picture.frontend]) {
+        let expected = match node.state.split(',').next().unwrap() {
+            "" => Look::Unrecorded,
+            "leader" => Look::Leader,
+            "candidate" => Look::Candidate,
+            "follower" => Look::Follower,
+            "silent" | "no response" | "has exited" | "down" => Look::Down,
+            "starting" | "resumed" | "waiting" | "no leader" => Look::Waiting,
+            _ => Look::Up,
+        };
+        assert_eq!(node.look, expected, "{}", node.state);
+    }
+}
+
 /// Checks the picture after each step of a failover. Replica 3 led term 7, and replica 2 wins term 8 at time 50.
 #[track_caller]
 fn assert_pictures(story: &[(u8, ReplicaId, Action, &str)]) {
@@ -178,6 +219,7 @@ fn assert_pictures(story: &[(u8, ReplicaId, Action, &str)]) {
     for (step, (.., expected)) in failover.steps.iter().zip(story) {
         advance(&mut picture, step, &failover);
         assert_eq!(describe(&picture), *expected, "{step}");
+        assert_looks(&picture);
     }
 }
 
