@@ -176,7 +176,9 @@ mod tests {
         let change = [Listing::new("k".parse().unwrap(), "A".parse().unwrap(), ListingChange::Remove)];
         let [running, stopped] = [(); 2].map(|()| CancellationToken::new());
         stopped.cancel();
-        assert_eq!(submit(&replicas, &change, &stopped).await, Err(no_leader()));
+        let refusal = submit(&replicas, &change, &stopped).await.unwrap_err();
+        assert_eq!((refusal.kind, refusal.outcome), (ErrorKind::NoLeader, Some(CommitStatus::NotApplied)));
+        assert_eq!(refusal, no_leader());
         tokio::select! {
             submitted = submit(&replicas, &change, &running) => assert_eq!(submitted.unwrap().log_index, 7),
             _ = replicas.run() => panic!("the cluster was replaced"),

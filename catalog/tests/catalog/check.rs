@@ -2,6 +2,8 @@
 
 use std::{fs, process::Command};
 
+use bazaar_runtime::storage::data_dir::DataDir;
+
 #[test]
 fn the_check_refuses_a_name_that_cannot_be_listed_and_a_data_directory_of_something_else() {
     let directory = tempfile::tempdir().unwrap();
@@ -24,4 +26,10 @@ fn the_check_refuses_a_name_that_cannot_be_listed_and_a_data_directory_of_someth
     fs::write(path("data/photo.jpg"), "").unwrap();
     let (passed, log) = check("A");
     assert!(!passed && log.contains("is not a data directory, but contains \"photo.jpg\""), "{log}");
+    // The released versions write format 4.
+    for (format, is_accepted) in [(4, true), (5, false)] {
+        DataDir::write_marker(&path("data"), "catalog", format).unwrap();
+        let (passed, log) = check("A");
+        assert_eq!((passed, log.contains("data from a newer version")), (is_accepted, !is_accepted), "{log}");
+    }
 }

@@ -16,7 +16,7 @@ use bazaar_runtime::{
     process::start::Replaced,
     security::{auth::tokens::hash, tls::Identity},
 };
-use bazaar_shop::{Cents, Outcome, Rejection, Stock, StockChange, StockName, order::Decision};
+use bazaar_shop::{Cents, Stock, StockChange, StockName, order::Decision};
 use bazaar_test_support::{
     certificates,
     wait::{POLL_INTERVAL, WAIT_MAX},
@@ -553,8 +553,9 @@ async fn no_kind_of_lookup_returns_the_old_value_of_a_confirmed_announcement() {
     let http = bazaar_runtime::Caller::new();
     let get = async |path| http.http().get(format!("{}{path}", catalog.url)).send().await.unwrap();
     let trade = async {
-        // These two do not wait. They also give the others time to arrive before the trade.
+        // These three do not wait. They also give the others time to arrive before the trade.
         assert_eq!(body(get("/stocks/GameStart?consistency=stale").await).await["data"]["quantity"], 100);
+        assert_eq!(body(get("/stocks?consistency=stale").await).await["data"][1]["quantity"], 100);
         assert_eq!(body(get("/stocks/BoarCo").await).await["data"]["quantity"], 10);
         cluster.leader.buy("GameStart", 30).await
     };
@@ -566,19 +567,6 @@ async fn no_kind_of_lookup_returns_the_old_value_of_a_confirmed_announcement() {
     let Some((CatalogToFrontend::Awaited(readings), _)) = link.receive().await else { panic!("no new value") };
     let [(wait, reading)] = &readings[..] else { panic!("{readings:?}") };
     assert_eq!((wait.entry, reading.serving, reading.value.unwrap().on_hand), (entry, Serving::Yes, 70));
-    catalog.stop().await;
-}
-
-#[tokio::test]
-async fn the_first_start_retries_after_an_error_and_a_used_key_but_not_after_a_rejection() {
-    let cluster = Cluster::start().await;
-    let rejected = Decision::Fresh(Outcome::Rejected(Rejection::TooManyStocks));
-    let decided = Submitted { log_index: 0, decisions: vec![rejected, Decision::KeyReused] };
-    cluster.leader.responses.lock().extend([Err(ApiError::no_space()), Ok(decided)]);
-    let directory = tempfile::tempdir().unwrap();
-    let catalog = cluster.catalog(directory.path()).await;
-    catalog.until_listed().await;
-    assert_eq!(*cluster.leader.listed.lock(), [["BoarCo".parse::<StockName>().unwrap()]]);
     catalog.stop().await;
 }
 

@@ -2,6 +2,7 @@
 
 mod check;
 mod description;
+mod first_start;
 mod http;
 mod limits;
 mod support;

@@ -19,7 +19,7 @@ use axum::{
 };
 use bazaar_catalog::{Options, run};
 use bazaar_protocol::{
-    ApiError, LogPosition,
+    ApiError, ClusterId, LogPosition,
     api::{Role, ServiceAddress},
     config::{ClusterConfig, stocks_file::parse_stocks},
     internal::{
@@ -75,6 +75,8 @@ type Accepted<P> = Link<<P as Protocol>::Down, <P as Protocol>::Up>;
 pub(crate) struct FakeLeader {
     address: String,
     cluster_id: Mutex<String>,
+    /// The cluster that the latest request for the catalog's link has named.
+    pub(crate) expected_cluster: Mutex<Option<ClusterId>>,
     /// Cancelled to close all links.
     links: Mutex<CancellationToken>,
     pub(crate) grants: AtomicBool,
@@ -161,7 +163,11 @@ impl FakeLeader {
 
     fn accept<P: Protocol>(&self, request: Request) -> Result<(Response, Accepted<P>), ApiFailure> {
         let cluster = self.cluster_id.lock().parse().unwrap();
-        Ok(Hello::<P>::of(&request, Identity::Replica(3), &cluster)?.accept(&cluster))
+        let hello = Hello::<P>::of(&request, Identity::Replica(3), &cluster)?;
+        if P::PATH == CatalogHello::PATH {
+            self.expected_cluster.lock().clone_from(&hello.cluster);
+        }
+        Ok(hello.accept(&cluster))
     }
 
     fn spawn(&self, serving: impl Future<Output = ()> + Send + 'static) {
@@ -331,6 +337,7 @@ impl Cluster {
             address: listener.local_addr().unwrap().to_string(),
             links: Mutex::default(),
             cluster_id: Mutex::new("c1".into()),
+            expected_cluster: Mutex::default(),
             grants: AtomicBool::new(true),
             lease: Duration::from_millis(LONG_LEASE_MS),
             stocks: Mutex::default(),

@@ -125,6 +125,17 @@ async fn a_distant_frontend_gets_no_lease_and_is_reported_unless_everything_is_a
 }
 
 #[tokio::test]
+async fn a_frontend_gets_a_lease_only_if_that_lasts_six_of_its_round_trips() {
+    let (link, _dialed) = link(hello(1, 1)).await;
+    let enough_ms = u64::try_from((link.round_trip().unwrap() * 6).as_nanos().div_ceil(1_000_000)).unwrap();
+    for (ttl_ms, is_admitted) in [(enough_ms, true), (enough_ms - 1, false)] {
+        let mut parts = Parts::new(LeaseConfig { ttl_ms, ..LEASES });
+        let cache = parts.connect(hello(1, 1), &link, 0);
+        assert_eq!(parts.frontends.admits(cache, at(0)), is_admitted, "{ttl_ms} ms");
+    }
+}
+
+#[tokio::test]
 async fn a_lost_frontend_is_listed_for_a_minute_after_its_link_was_last_seen_open() {
     let mut parts = Parts::new(LEASES);
     let links = Vec::from_iter((1..=8).map(|port| {
@@ -138,6 +149,12 @@ async fn a_lost_frontend_is_listed_for_a_minute_after_its_link_was_last_seen_ope
     assert_eq!(parts.listed(), Vec::from_iter((1..=8).map(|port| (port, port != 3))));
     parts.frontends.tick(at(160));
     assert_eq!(parts.listed(), [1, 2, 4, 5, 6, 7, 8].map(|port| (port, true)));
+    // No tick sees this link open.
+    parts.connect(hello(9, 9), &idle_link(hello(9, 9)).1, 200);
+    for (now, is_listed) in [(259, true), (260, false)] {
+        parts.frontends.tick(at(now));
+        assert_eq!(parts.listed().contains(&(9, false)), is_listed, "at {now} s");
+    }
 }
 
 #[tokio::test]

@@ -140,6 +140,19 @@ async fn a_frontend_that_has_delayed_a_change_may_cache_nothing_and_gets_no_leas
 }
 
 #[tokio::test]
+async fn a_lease_from_the_leader_lasts_as_long_as_it_was_granted_but_no_longer_than_the_configured_maximum() {
+    for (granted_minutes, minutes) in [(20, 20), (600, 60)] {
+        let catalog = catalog(LEASES);
+        let mirror = Mirror::new(LEASES, InventoryCopy::default(), MonotonicTime::ZERO).without_silence();
+        *catalog.mirror.write() = mirror;
+        let duration = Duration::from_secs(granted_minutes * 60);
+        catalog.lease_granted(MonotonicTime::ZERO, LeaseGrant { duration, floor: 0 });
+        let serving = |percent: u64| catalog.read().serving(MonotonicTime::from_millis(minutes * 600 * percent));
+        assert_eq!([80, 101].map(serving), [Serving::Yes, Serving::NoLease], "{granted_minutes} minutes");
+    }
+}
+
+#[tokio::test]
 async fn an_announcement_is_confirmed_as_soon_as_no_cache_has_its_stocks() {
     let catalog = catalog(LEASES);
     let (mut leader, to_leader) = link(CatalogHello { incarnation: 1 }).await;

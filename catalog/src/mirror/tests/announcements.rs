@@ -84,6 +84,20 @@ fn a_lookup_waits_only_for_what_was_confirmed_before_it() {
 }
 
 #[test]
+fn the_result_of_a_wait_is_cacheable_only_if_its_lookup_asked_for_that() {
+    for for_cache in [false, true] {
+        let mut mirror = leased_mirror();
+        let cache = frontend(&mut mirror, &[]);
+        announce(&mut mirror, 11, "A");
+        mirror.take_confirmations(NOW);
+        mirror.fetch(cache, Fetch { name: name("A"), for_cache }, NOW);
+        change(&mut mirror, 11, &["A"]);
+        assert!(exposes(&mut mirror, 2_000));
+        assert_eq!(ended_waits(&mut mirror, 2_000), [(Serving::Yes, 11, for_cache)]);
+    }
+}
+
+#[test]
 fn every_wait_ends_even_if_there_are_more_than_one_fetch_can_begin() {
     let mut mirror = leased_mirror();
     let cache = frontend(&mut mirror, &[]);

@@ -358,6 +358,7 @@ fn after_it_discards_its_copy_the_catalog_is_as_empty_and_silent_as_a_new_one() 
     let mut mirror = leased_mirror();
     let cache = frontend(&mut mirror, &["A"]);
     let change = mirror.discard(at(2_000));
+    assert_eq!((mirror.applied(), mirror.exposed()), (0, 0));
     assert_eq!(mirror.begin(change), [(cache, InvalidatedStocks::All)]);
     mirror.acknowledge(cache, Vec::new());
     mirror.announce(Announcement { entry: LogPosition { term: 1, index: 1 }, stocks: vec![name("B")] });

@@ -1,0 +1,37 @@
+//! A catalog with a new data directory, in a cluster without stocks.
+
+use bazaar_protocol::{ApiError, internal::Submitted};
+use bazaar_runtime::storage::data_dir::DataDir;
+use bazaar_shop::{Outcome, Rejection, StockName, order::Decision};
+
+use crate::support::{Cluster, eventually};
+
+#[tokio::test]
+async fn the_first_start_retries_after_an_error_and_a_used_key_but_not_after_a_rejection() {
+    let cluster = Cluster::start().await;
+    let rejected = Decision::Fresh(Outcome::Rejected(Rejection::TooManyStocks));
+    let decided = Submitted { log_index: 0, decisions: vec![rejected, Decision::KeyReused] };
+    cluster.leader.responses.lock().extend([Err(ApiError::no_space()), Ok(decided)]);
+    let directory = tempfile::tempdir().unwrap();
+    let catalog = cluster.catalog(directory.path()).await;
+    catalog.until_listed().await;
+    assert_eq!(*cluster.leader.listed.lock(), [["BoarCo".parse::<StockName>().unwrap()]]);
+    catalog.stop().await;
+}
+
+#[tokio::test]
+async fn a_catalog_is_not_ready_before_its_initial_stocks_are_listed() {
+    let cluster = Cluster::start().await;
+    // The catalog cannot send its stocks to this leader.
+    *cluster.leader.cluster_version.lock() = 0;
+    let directory = tempfile::tempdir().unwrap();
+    let catalog = cluster.catalog(directory.path()).await;
+    let is_serving = || async { (catalog.get("/stocks").await.status() == 200).then_some(()) };
+    eventually("the catalog has a lease", is_serving).await;
+    let probe = catalog.get("/readyz").await.text().await.unwrap();
+    assert!(probe.contains("catalog_unavailable") && probe.contains("initial stocks are not listed yet"), "{probe}");
+    // Otherwise a replica of another cluster could publish its stocks here.
+    assert_eq!(cluster.leader.expected_cluster.lock().as_deref(), Some("c1"));
+    catalog.stop().await;
+    DataDir::check(directory.path(), "catalog", 4).expect("earlier releases can open the data");
+}
