@@ -186,7 +186,9 @@ mod tests {
     fn a_frontend_is_not_blamed_for_its_shutdown_or_for_a_new_or_faulty_replica() {
         assert_eq!(find(&reports([Some(Silent), Some(Stopped), None], |_| {}), None), []);
         let states = [None, Some(Up), Some(Up)];
-        assert_eq!(find(&reports(states, |health| health.uptime_ms = 0), None)[0].problem, None);
+        for uptime_ms in [0, CONNECT_MS_MAX] {
+            assert_eq!(find(&reports(states, |health| health.uptime_ms = uptime_ms), None)[0].problem, None);
+        }
         assert_eq!(find(&reports(states, |health| health.ready = health.id != 1), None)[0].problem, None);
     }
 

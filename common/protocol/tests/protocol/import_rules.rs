@@ -37,6 +37,7 @@ fn a_row_is_a_total_if_its_label_and_its_numbers_agree_and_doubtful_if_one_of_th
         // A label among other words.
         ("A,1,4|B,1,5|X Total,2,9|C,1,2|D,1,6|Y Total,2,8|Total,4,17", "GGTGGTT"),
         ("A,1,4|B,1,5|X Total,7,9", "GG?"),
+        ("A,2,4|B,3,5|X Total,23,9", "GGT"),
         ("A,1,4|B,1,5|Sum,2,9|C,1,2|X Total,7,2", "GGTG?"),
         ("A,1,4|B,1,5|Sum,2,9|X Total,7,77", "GGTG"),
         ("A,1,4|X Total,0,4", "G?"),
@@ -45,6 +46,7 @@ fn a_row_is_a_total_if_its_label_and_its_numbers_agree_and_doubtful_if_one_of_th
         // A zero contributes nothing, and prices decide only if there are no quantities.
         ("A,1,0|B,1,5|X Total,2,5", "GGG"),
         ("A,0,|B,2,|X Total,2,", "GGG"),
+        ("A,2,|X Total,2,", "GG"),
         ("A,1,|B,2,|X Total,3,", "GGT"),
         ("A,1,|B,2,|X Total,0,", "GGG"),
         ("A,1,4|B,2,5|X Total,3,", "GGG"),
@@ -94,6 +96,13 @@ fn a_line_above_the_header_is_a_stock_only_if_it_has_all_its_values() {
 }
 
 #[test]
+fn the_header_must_be_within_the_first_200_lines() {
+    let below = |titles| read(&("Title\n".repeat(titles) + "name,price,quantity\nA,1,1"));
+    assert!(below(199).starts_with("A; skipped lines above the header: 1, 2, "));
+    assert_error(&below(200), "line 1: the header is missing");
+}
+
+#[test]
 fn a_faulty_header_gets_the_advice_that_fits_it() {
     let all = "name,price,quantity";
     for (header, renamed, reason) in [
@@ -134,12 +143,19 @@ fn the_values_of_a_row_are_checked_in_order_and_against_each_other() {
 
 #[test]
 fn toml_is_recognized_by_its_first_line_and_can_ignore_a_field() {
-    for start in ["\n# stocks\nname = 'A'", "[stock]\nname = 'A'"] {
-        assert_error(&read(start), "expected [[stock]], got");
+    for (start, line) in [("\n# stocks\nname = 'A'\n", 3), ("[stock]\nname = 'A'", 1)] {
+        assert_error(&read(start), &format!("line {line}: expected [[stock]], got"));
     }
     let file = "[[stock]]\nname = 17\nprice = 1\nquantity = 2";
     let row = import_stocks(file, &[("quantity".into(), String::new())], Purpose::Update).unwrap().stocks[0];
     assert_eq!((row.name.as_str(), row.values.price, row.values.quantity), ("17", Cents::new(100).ok(), None));
+}
+
+#[test]
+fn a_table_whose_quantity_happens_to_be_the_sum_of_the_others_is_a_stock() {
+    let table = |(name, quantity)| format!("[[stock]]\nname = '{name}'\nprice = 1\nquantity = {quantity}\n");
+    let import = import_stocks(&[("A", 4), ("B", 5), ("C", 9)].map(table).concat(), &[], Purpose::Update).unwrap();
+    assert_eq!((import.stocks.len(), import.doubts(&[]).len()), (3, 0));
 }
 
 #[test]
@@ -148,4 +164,5 @@ fn each_row_or_table_may_have_one_mebibyte() {
     assert!(read(&format!("name,price,quantity,text\n{}", padded("A,1,1,\"", "\""))).starts_with("A; ignored"));
     let table = |name| format!("[[stock]]\nname = '{name}'\nprice = 1\nquantity = 1\n#");
     assert_eq!(read(&(padded(&table("A"), "\n") + &table("B"))), "A; B");
+    assert_error(&read(&(padded(&table("A"), "") + "\n" + &table("B"))), "line 1: this table is larger than 1 MiB");
 }

@@ -153,7 +153,10 @@ fn lines_above_the_header_are_skipped_and_named_unless_they_are_stocks() {
     ] {
         assert_eq!(notes(&format!("{above}{table}")), format!("skipped lines above the header: {lines}"));
     }
-    assert_fails(import_stocks(&format!("Cup;4,50;3\n{table}"), &[]), "line 1: this looks like a stock");
+    assert_fails(
+        import_stocks(&format!("Cup;4,50;3\n{table}"), &[]),
+        "line 1: this looks like a stock, but the header is below it, on line 2;",
+    );
     assert_fails(import_stocks("Stock\n\nSKU,Cost,Count\nA,1,1", &[]), "line 3: the header is missing name and price");
     assert_fails(import_stocks(&format!("Stock\n{table}A;x;1"), &[]), "line 4: column \"Price\" has \"x\"");
 }

@@ -10,11 +10,13 @@ use bazaar_protocol::{
     ApiError, ClusterId, CommitStatus, ErrorKind,
     api::{
         admin::ListingBody,
-        listings::{Decided, Leader, execute},
+        listings::{Decided, Leader, Maximum, execute},
     },
-    operations::describe,
+    operations::{command_line, describe},
 };
-use bazaar_shop::{Listing, Outcome, Rejection, order::Decision};
+use bazaar_shop::{Listing, Outcome, Rejection, limits::STOCK_QUANTITY_MAX, order::Decision};
+use serde_json::json;
+use utoipa::PartialSchema;
 
 const LISTED: Outcome = Outcome::Listed { stock_version: 8, shortfall: 0 };
 const CHANGED: Decision = Decision::Fresh(Outcome::Rejected(Rejection::StockChanged { version: 7 }));
@@ -111,4 +113,38 @@ fn a_field_that_the_action_would_ignore_is_refused() {
     }
     let since = r#""action":"set","quantity":5,"since":{"version":7,"on_hand":9}"#;
     assert_eq!(listing(since).unwrap_err().message, "since needs on_hand");
+}
+
+#[test]
+fn every_value_of_a_change_is_in_its_command_and_in_the_body_that_sends_it_on() {
+    let rules = r#""max_quantity":20,"sellers":"owners","max_per_account":3"#;
+    let flags = "--max-quantity 20 --sellers owners --max-per-account 3";
+    for (fields, command) in [
+        (
+            &*format!(r#""action":"list","price":2.5,"quantity":9,{rules}"#),
+            "add A --price 2.50 --quantity 9 --sellers owners --max-quantity 20 --max-per-account 3",
+        ),
+        (
+            &format!(r#""action":"set","price":2.5,"quantity":9,{rules},"open":false,"version":7"#),
+            &format!("set A --quantity 9 --price 2.50 {flags} --open false --if-version 7"),
+        ),
+        (r#""action":"reprice","price":2.5"#, "reprice A 2.50"),
+        (RESTOCK, "restock A 2"),
+        (LOWER, "lower A 1 --if-version 7"),
+        (r#""action":"remove""#, "remove A"),
+    ] {
+        let listing = listing(fields).unwrap();
+        assert_eq!(command_line(&listing), format!("bazaar stocks {command}"));
+        assert_eq!(ListingBody::from(&listing).change(), Ok(listing.change));
+    }
+}
+
+#[test]
+fn the_schema_of_a_maximum_allows_exactly_what_a_change_accepts() {
+    let schema = json!(Maximum::schema());
+    let [number, word] = [0, 1].map(|index| &schema["oneOf"][index]);
+    let is_accepted = |max| listing(&format!(r#""action":"set","max_quantity":{max}"#)).is_ok();
+    assert_eq!([0, 1, STOCK_QUANTITY_MAX, STOCK_QUANTITY_MAX + 1].map(is_accepted), [false, true, true, false]);
+    assert_eq!(*number, json!({"type": "integer", "format": "int64", "minimum": 1, "maximum": STOCK_QUANTITY_MAX}));
+    assert_eq!(*word, json!({"type": "string", "enum": ["none"]}));
 }

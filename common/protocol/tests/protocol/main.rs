@@ -10,3 +10,4 @@ mod records;
 mod results;
 mod settings;
 mod spellings;
+mod views;

@@ -1,15 +1,17 @@
 //! Records, errors and configuration files.
 
 use bazaar_protocol::{
-    ApiError, ErrorKind,
-    api::{ErrorBody, trade_result},
+    ApiError, CommitStatus, ErrorKind,
+    api::{ErrorBody, RejectionView, trade_result},
     config::{ClusterConfig, stocks_file::parse_stocks},
+    internal::Refusal,
     limits::MESSAGE_BYTES_MAX,
     operations::command_line,
     query::Page,
 };
 use bazaar_shop::{
     Cents, Command, IdempotencyKey, Order, Outcome, Quantity, Rejection, Side, StockName, Timestamp, Trade,
+    basket::RejectedLines,
     codec::{DecodeError, RECORD_VERSION, decode, encode},
     digest::Digest,
     order::Decision,
@@ -52,7 +54,7 @@ fn records_with_another_version_or_length_are_rejected() {
     bytes.truncate(bytes.len() - 2);
     assert!(matches!(decode::<Order>(&bytes), Err(DecodeError::Format(_))));
     bytes[0] = RECORD_VERSION + 1;
-    assert!(matches!(decode::<Order>(&bytes), Err(DecodeError::Version { .. })));
+    assert!(matches!(decode::<Order>(&bytes), Err(DecodeError::Version { found }) if found == bytes[0]));
     assert!(matches!(decode::<Order>(&[]), Err(DecodeError::Empty)));
 }
 
@@ -102,10 +104,33 @@ fn error_kinds_have_the_same_name_as_in_json() {
 }
 
 #[test]
+fn every_error_kind_has_its_documented_status() {
+    let reference = include_str!("../../../../docs/reference/http.md");
+    let (_, table) = reference.split_once("| kind | status |").unwrap();
+    let rows = Vec::from_iter(table.lines().skip(2).take_while(|row| !row.is_empty()));
+    assert!(rows.len() > 30, "{rows:?}");
+    for row in rows {
+        let cells = Vec::from_iter(row.split('|').map(str::trim));
+        for name in cells[1].split(", ") {
+            let kind: ErrorKind = serde_json::from_str(&name.replace('`', "\"")).unwrap();
+            assert_eq!(kind.status().to_string(), cells[2], "{name}");
+        }
+    }
+}
+
+#[test]
+fn a_refusal_between_processes_keeps_its_message_and_its_outcome() {
+    for error in [ApiError::upgrading(), ApiError::no_space().with_outcome(CommitStatus::Unknown)] {
+        assert_eq!(ApiError::from(Refusal::from(error.clone())), error);
+    }
+}
+
+#[test]
 fn a_replay_gets_the_same_response() {
     let outcome = Outcome::Accepted { number: 7, stock_version: 12 };
     assert_eq!(trade_result(&Decision::Fresh(outcome)), trade_result(&Decision::Replayed(outcome)));
     assert_eq!(trade_result(&Decision::KeyReused).unwrap_err().code, 422);
+    assert_eq!(trade_result(&Decision::KeyReused).unwrap_err().outcome, Some(CommitStatus::NotApplied));
 }
 
 const CONFIG: &str = include_str!("../../../../config/cluster.toml");
@@ -151,6 +176,7 @@ fn errors_in_the_configuration_name_the_line_the_setting_and_the_value() {
         ),
         ("[frontend]\ncache_size = 1.5", "line 2: frontend.cache_size: expected a whole number, got 1.5"),
         ("[frontend]\nui = \"on\"", "line 2: frontend.ui: expected a boolean, got \"on\""),
+        ("[frontend]\nui = [true]", "line 2: frontend.ui: expected a boolean, got a list"),
         ("frontend = 1", "line 1: frontend: expected a table, got 1"),
         (
             "[frontend]\nread_consistency = \"weak\"",
@@ -247,6 +273,23 @@ fn an_error_tells_the_client_the_available_quantity_or_the_price() {
     assert_eq!(ApiError::from(Rejection::NotABuy).available, Some(0));
     let price = Cents::new(7).unwrap();
     assert_eq!(ApiError::from(Rejection::PriceLimit { price }).price, Some(price));
+}
+
+#[test]
+fn a_rejected_basket_tells_the_client_what_is_wrong_with_each_line() {
+    let scarce = Rejection::InsufficientQuantity { available: 3 };
+    let dear = Rejection::PriceLimit { price: Cents::new(250).unwrap() };
+    let error = ApiError::from(RejectedLines(vec![(1, scarce), (4, dear)]));
+    assert_eq!((error.code, error.outcome), (409, Some(CommitStatus::NotApplied)));
+    let expected = serde_json::json!({
+        "kind": "basket_rejected",
+        "message": "basket rejected: 2 lines failed; change them, and send it with a new key",
+        "lines": [
+            {"index": 1, "kind": "insufficient_quantity", "message": scarce.to_string(), "available": 3},
+            {"index": 4, "kind": "price_limit", "message": dear.to_string(), "price": 2.5},
+        ],
+    });
+    assert_eq!(serde_json::json!(RejectionView::from(error)), expected);
 }
 
 #[test]

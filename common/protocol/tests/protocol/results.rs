@@ -9,14 +9,15 @@ use bazaar_protocol::{
     connection::handshake_failure,
     internal::Serving,
     limits::READS_ORDERS_MAX,
-    operations::describe,
-    query::{FindEvents, FindOrders, OrdersAfter, Query, ReadOrder},
+    operations::{describe, kind},
+    query::{BasketById, FindEvents, FindOrders, OrderByNumber, OrdersAfter, Query, ReadOrder, StocksChangedAfter},
 };
 use bazaar_shop::{
-    Cents, KeyScope, Operation, Order, Quantity, Side, Stock, Timestamp, Trade,
+    Cents, KeyScope, Listing, ListingChange, Operation, Order, Quantity, Side, Stock, Timestamp, Trade,
     feed::{Event, EventType, OtherEvent, Progress},
     filter::{AccountFilter, OpenHolds},
     limits::STOCK_NAME_BYTES_MAX,
+    operation::{Actor, BasketAction, BasketRequest, Return},
     order::Decision,
 };
 use serde_json::json;
@@ -37,6 +38,8 @@ fn after_the_connection_only_a_rejected_certificate_proves_that_the_request_was_
     {
         let error = std::io::Error::other(rustls::Error::AlertReceived(alert));
         assert_eq!(handshake_failure(&error, is_connect).is_some(), expected, "{alert:?}");
+        let nested = std::io::Error::other(error);
+        assert_eq!(handshake_failure(&nested, is_connect).is_some(), expected, "{alert:?}");
     }
 }
 
@@ -88,6 +91,24 @@ fn a_basket_is_described_as_a_hold_only_if_it_is_one_and_its_account_counts_as_s
 }
 
 #[test]
+fn the_log_names_the_kind_of_an_operation_and_what_it_does() {
+    let key = || "k".parse().unwrap();
+    let on_basket =
+        |action| Operation::OnBasket(BasketRequest { key: key(), id: 7, action, actor: Actor::Token, lines: None });
+    let refund = Return { key: key(), number: 9, quantity: Quantity::new(2).ok(), restock: true, actor: Actor::Token };
+    for (operation, expected) in [
+        (Listing::new(key(), "A".parse().unwrap(), ListingChange::Remove).into(), "listings: remove A"),
+        (on_basket(BasketAction::Confirm { version: None }), "baskets: confirm basket 7"),
+        (on_basket(BasketAction::Cancel), "baskets: cancel basket 7"),
+        (on_basket(BasketAction::Change { lines: None, hold_seconds: Some(1) }), "baskets: change basket 7"),
+        (on_basket(BasketAction::Return { lines: None, restock: true }), "baskets: return basket 7"),
+        (Operation::Return(refund), "returns: return 2 of order 9"),
+    ] {
+        assert_eq!(format!("{}: {}", kind(&operation), describe(&operation)), expected);
+    }
+}
+
+#[test]
 fn the_account_in_the_body_of_a_trade_is_part_of_its_fingerprint() {
     let [ann, bob] = ["ann", "bob"].map(|account| {
         let body = json!({"name": "A", "type": "buy", "quantity": 3, "account": account});
@@ -134,6 +155,10 @@ fn every_query_has_a_cost_and_a_long_search_gets_a_request_to_itself() {
         (find("ann".parse().ok().into(), 7), READS_ORDERS_MAX),
         (events(1), 128),
         (events(129), 129),
+        (Query::Events(FindEvents { name: "A".parse().ok(), limit: 1, ..FindEvents::default() }), READS_ORDERS_MAX),
+        (Query::Changed(StocksChangedAfter(7)), READS_ORDERS_MAX),
+        (Query::Order(OrderByNumber(7)), 1),
+        (Query::Basket(BasketById(7)), READS_ORDERS_MAX / 64),
         (holds(1), 32),
         (holds(33), 33),
     ] {

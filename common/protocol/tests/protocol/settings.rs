@@ -54,3 +54,28 @@ fn the_highest_id_is_preferred_only_on_request() {
 fn a_timer_may_be_late_by_a_tenth_of_a_lease() {
     assert_eq!([200, 201].map(|millis| LeaseConfig::default().is_stall(Duration::from_millis(millis))), [false, true]);
 }
+
+#[test]
+fn a_setting_that_is_left_out_has_its_documented_default() {
+    let mut documented = String::new();
+    for row in include_str!("../../../../docs/reference/configuration.md").lines() {
+        let [_, setting, default, ..] = Vec::from_iter(row.split('|').map(str::trim))[..] else { continue };
+        let setting = setting.trim_matches('`');
+        let is_setting = ["frontend.", "catalog.", "raft."].iter().any(|section| setting.starts_with(section));
+        // Another table has flags in this column. The frontend itself supplies the number of connections.
+        if is_setting && default != "none" && !default.starts_with("`--") && setting != "frontend.connections_max" {
+            let value = if default == "`true`" { "true".into() } else { default.replace('`', "'") };
+            documented += &format!("{setting} = {value}\n");
+        }
+    }
+    assert!(documented.lines().count() >= 19, "{documented}");
+    assert_eq!(format!("{:#?}", parse("").unwrap()), format!("{:#?}", parse(&documented).unwrap()));
+}
+
+#[test]
+fn a_holder_uses_at_most_one_lease_duration_and_its_granter_waits_a_tenth_longer() {
+    let leases = LeaseConfig::default();
+    let ttl = leases.ttl();
+    assert_eq!([ttl / 2, ttl, ttl * 9].map(|granted| leases.accepted(granted)), [ttl / 2, ttl, ttl]);
+    assert_eq!(leases.granted(ttl), ttl + ttl / 10);
+}

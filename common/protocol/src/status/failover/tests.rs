@@ -75,6 +75,8 @@ fn a_transfer_is_the_cause_only_of_the_election_that_it_has_started() {
     let mut events = crash();
     events[2] = transfer;
     assert_eq!(failovers(events.clone())[0].caused(), Some(9_001.0));
+    let first = failovers(events.clone()).remove(0).steps.remove(0);
+    assert_eq!(first.action, Action::Transferred { to: 2, reason: "requested by an operator".into() });
     let started = || Started { starts: 2, last_entry_unix_ms: None };
     let failed = || TransferFailed { reason: "timeout".into() };
     for (other, is_cause) in [

@@ -28,6 +28,40 @@ fn a_cluster_is_lost_only_if_a_quorum_responds_and_none_of_it_may_have_the_data(
 }
 
 #[test]
+fn a_lost_cluster_is_named_with_the_replicas_that_may_still_have_it() {
+    let empty = |id| changed(replica(id, Role::Joining, None), |it| it.expected_cluster_id = "shop-7".parse().ok());
+    let reports = [empty(1), empty(2), down(3, "refused")];
+    let summary = assess(&reports, None, &ready()).summary;
+    assert!(summary.contains("shop-7"), "{summary}");
+    assert_eq!(findings(&reports, None), ["replica 3 is down (refused)"]);
+}
+
+#[test]
+fn both_ends_of_a_faulty_link_are_suspects() {
+    use Process::{Frontend, Replica};
+    let cut_off = FrontendReport { other_ends: [Replica(2)].into(), ..frontend("b:1", Some("late")) };
+    let frontends = [frontend("a:1", None), cut_off];
+    for first in [replica(1, Role::Candidate, None), unready(follower(1))] {
+        let found = assess(&[first, follower(2), leader()], None, &frontends).findings;
+        let suspects = Vec::from_iter(found.into_iter().map(|finding| finding.suspects));
+        assert_eq!(suspects, [[Replica(1), Replica(3)].into(), [Replica(2), Frontend("b:1".into())].into()]);
+    }
+}
+
+#[test]
+fn the_next_step_names_the_frontend_that_needs_it() {
+    let process = Process::Frontend("b:1".into());
+    let faulty = || frontend("b:1", Some("refused"));
+    for (report, step) in [
+        (FrontendReport { absence: Some(Absence::Paused), ..faulty() }, NextStep::Resume(process.clone())),
+        (FrontendReport { is_foreign: true, ..faulty() }, NextStep::RestartForeign(process)),
+    ] {
+        let steps = assess(&[follower(1), follower(2), leader()], None, &[frontend("a:1", None), report]).next_steps;
+        assert_eq!(steps, [step]);
+    }
+}
+
+#[test]
 fn the_running_replicas_are_suspected_only_if_no_process_is_missing() {
     let start = |ids: &[ReplicaId]| NextStep::Start(ids.iter().copied().map(Process::Replica).collect());
     let stopped = |id| down(id, "refused");

@@ -184,6 +184,8 @@ fn a_lost_follower_is_an_entry_unless_it_is_the_leader_that_was_just_replaced() 
     let back = |replica| FollowerBack { replica, silent_ms: 9 };
     let entries = Night::new().miss(3, 1).note(3, back(2)).elect(3, &[1, 2]).note(3, back(1)).entries();
     assert_eq!(entries[0], "replica 3 lost contact with replica 1: no end is on record");
+    let ended = Night::new().miss(3, 1).note(3, back(1)).incidents().remove(0);
+    assert_eq!((ended.kind, ended.duration_ms), (Kind::LostContact, Some(9)));
 }
 
 #[test]
@@ -202,6 +204,7 @@ fn an_election_has_only_the_cause_and_the_duration_that_the_records_prove() {
     let unexplained = |id| format!("replica {id} was elected leader: elected in term 2; no cause is on record");
     assert_eq!(election(new().notice(2, false).elect(3, &[1, 2])), unexplained(3));
     let transfer = EventDetails::transferring(1, TransferCause::Request);
+    assert_eq!(new().note(3, transfer.clone()).elect(1, &[2, 3]).incidents()[0].kind, Kind::Transfer);
     assert_eq!(election(new().note(3, transfer).elect(2, &[1, 3])), unexplained(2));
     // The follower's clock is behind.
     let mut night = Night { term: 2, ..new() };
