@@ -61,7 +61,9 @@ mod tests {
             assert_eq!(other.time_ms, 0x019b_7a52_c3f0);
             assert_ne!(other, stored(uuid));
         }
-        for text in ["019b7a52-c3f0-4abc-8def-0123456789ab", "019b7a52-c3f0-", "+19b7a52-c3f0-7abc", "k"] {
+        for text in
+            ["019b7a52-c3f0-4abc-8def-0123456789ab", "019b7a52-c3f0-", "+19b7a52-c3f0-7abc", "019b7a52-c3fg-7abc", "k"]
+        {
             assert_eq!(stored(text).time_ms, NO_TIME, "{text}");
         }
     }

@@ -67,6 +67,9 @@ fn a_stock_decides_who_may_sell_it() {
     assert!(sell(Sellers::Owners, 2).is_ok());
     assert_eq!(sell(Sellers::Owners, 3), Err(Rejection::InsufficientPosition { available: 2 }));
     assert_eq!(sell(Sellers::Nobody, 1), Err(Rejection::SellingDisabled));
+    // The account has sold more than it owned while anyone could sell.
+    let short = owning(-2, Stock { sellers: Sellers::Owners, ..stock(5, None) });
+    assert_eq!(short.trade(&trade(Sell, 1)), Err(Rejection::InsufficientPosition { available: 0 }));
 }
 
 #[test]

@@ -3,9 +3,9 @@
 use bazaar_shop::{
     Command, Listing, ListingChange, Operation, Reference,
     Side::Buy,
-    Trade,
-    apply::{Applier, Store, rows},
-    feed::{EventType, OtherEvent, UnitChange},
+    Timestamp, Trade,
+    apply::{Applier, Store, holds::Hold, rows},
+    feed::{EventType, OtherEvent, Progress, UnitChange},
     operation::{Actor, BasketAction, NewBasket, Return},
 };
 
@@ -30,6 +30,8 @@ fn a_hold_passes_its_account_and_reference_to_its_events_orders_and_returns() {
         hold_seconds: Some(10),
     };
     shop.run(Operation::Basket(hold)).unwrap();
+    let open: Hold = shop.memory.store.row(&rows::numbered(rows::HOLD, 1)).unwrap().unwrap();
+    assert_eq!((&open.account, open.token.as_deref()), (&account, Some("till")));
     shop.settle(1, CONFIRM).unwrap();
     let refund = Return { key: shop.key(), number: 1, quantity: None, restock: false, actor: Actor::Token };
     shop.run(Operation::Return(refund)).unwrap();
@@ -42,6 +44,44 @@ fn a_hold_passes_its_account_and_reference_to_its_events_orders_and_returns() {
     let [bought, returned] = [1, 2].map(|number| shop.order(number));
     assert_eq!((&bought.account, &bought.reference, bought.basket), (&account, &reference, Some(1)));
     assert_eq!((&returned.account, &returned.reference, returned.restock), (&account, &reference, false));
+}
+
+#[test]
+fn an_event_says_who_caused_it_and_when_and_which_units_have_moved() {
+    let mut shop = Shop::new();
+    let start_ms = shop.now_ms;
+    shop.trade(Buy, 1).unwrap();
+    let [confirmed, cancelled, _expired] = [2, 3, 4].map(|units| shop.hold(units));
+    shop.actor = Actor::Admin;
+    for (token, id, action) in [
+        (
+            "app",
+            cancelled,
+            BasketAction::Change { lines: Some(vec![trade("k", "A", Buy, 8).line()]), hold_seconds: None },
+        ),
+        ("desk", cancelled, BasketAction::Cancel),
+        ("web", confirmed, CONFIRM),
+    ] {
+        shop.token = token;
+        shop.now_ms += 1;
+        shop.settle(id, action).unwrap();
+    }
+    shop.now_ms = start_ms + 10_000;
+    shop.apply(Vec::new());
+
+    for (events, orders, kind, token, later_ms, on_hand, held) in [
+        (1, 0, EventType::StockChanged, Some("till"), 0, 100, 0),
+        (4, 1, EventType::HoldMade, Some("till"), 0, 0, 2),
+        (7, 1, EventType::HoldChanged, Some("app"), 1, 0, 5),
+        (8, 1, EventType::HoldCancelled, Some("desk"), 2, 0, -8),
+        (10, 2, EventType::HoldConfirmed, Some("web"), 3, 0, -2),
+        (11, 2, EventType::HoldExpired, None, 10_000, 0, -4),
+    ] {
+        let event = event(&shop, events);
+        assert_eq!((event.progress, event.kind, event.token.as_deref()), (Progress { events, orders }, kind, token));
+        assert_eq!(event.time, Timestamp::from_millis(start_ms + later_ms), "{kind:?}");
+        assert_eq!(event.changes, [UnitChange { name: name("A"), on_hand, held }], "{kind:?}");
+    }
 }
 
 #[test]
@@ -65,6 +105,14 @@ fn an_order_knows_its_place_in_the_log_and_in_the_feed() {
     let mut shop = Shop::new();
     shop.trade(Buy, 1).unwrap();
     assert_eq!((shop.order(1).log_index, shop.order(1).other_events), (3, 2));
+    assert_eq!(shop.memory.store.orders[0].log_index, 3);
+}
+
+#[test]
+fn an_order_keeps_the_side_as_a_legacy_client_spelled_it() {
+    let mut shop = Shop::new();
+    shop.run(Trade { legacy_side: Some("Buy".into()), ..trade("k", "A", Buy, 1) }.into()).unwrap();
+    assert_eq!(shop.order(1).legacy_side.as_deref(), Some("Buy"));
 }
 
 #[test]
