@@ -154,6 +154,13 @@ mod tests {
     }
 
     #[test]
+    fn a_long_value_is_read_even_if_it_crosses_the_end_of_the_buffer() {
+        let field = format!(r#""a":"{}","#, "x".repeat(VALUE_BYTES_MAX * 9 / 10));
+        let response = format!(r#"{{{}"data":{}}}"#, field.repeat(6), stocks(1));
+        assert_eq!(pages(&response, "", usize::MAX).unwrap(), [["S0"]]);
+    }
+
+    #[test]
     fn a_response_that_is_cut_short_or_is_no_list_is_invalid() {
         let open = format!(r#"{{"data":{}"#, stocks(1).trim_end_matches(']'));
         for (response, reason) in [

@@ -79,6 +79,7 @@ mod tests {
         assert!(near(summary.p50_ms, 500.0), "{summary:?}");
         assert!(near(summary.p90_ms, 900.0), "{summary:?}");
         assert!(near(summary.p99_ms, 990.0), "{summary:?}");
+        assert!(near(summary.p999_ms, 999.0), "{summary:?}");
         assert!(near(summary.max_ms, 1_000.0), "{summary:?}");
         assert!(near(summary.mean_ms, 500.5), "{summary:?}");
     }
@@ -87,7 +88,12 @@ mod tests {
     fn an_empty_histogram_has_zeros_and_a_full_one_a_bound() {
         let mut all = Latencies::default();
         assert_eq!(all.summary(), LatencySummary::default());
+        all.record(Duration::from_micros(2));
+        assert_eq!(all.summary().max_ms, 0.002);
         all.record(Duration::from_secs(3_600));
-        assert!(all.summary().max_ms >= 600_000.0, "a latency above the bound counts as the bound");
+        assert!(
+            (600_000.0..=600_600.0).contains(&all.summary().max_ms),
+            "a latency above the bound counts as the bound"
+        );
     }
 }

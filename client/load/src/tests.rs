@@ -62,6 +62,13 @@ fn the_host_header_has_no_user_name() {
 }
 
 #[test]
+fn the_name_for_the_certificate_has_no_port_and_no_brackets() {
+    for (url, expected) in [("http://h:8080", "h"), ("http://[::1]:8080", "::1")] {
+        assert_eq!(Target::new(url, &Connector::default()).unwrap().host, expected);
+    }
+}
+
+#[test]
 fn only_what_was_accepted_counts_as_an_operation() {
     let mut results = Measurement::default();
     let refusal = br#"{"error":{"code":503,"message":"m","kind":"no_leader"}}"#;
@@ -71,6 +78,7 @@ fn only_what_was_accepted_counts_as_an_operation() {
     }
     assert_eq!((results.operations, results.latencies.count(), results.lookup_latencies.count()), (6, 2, 1));
     assert_eq!(results.errors, [("rejected in a batch".into(), 2), ("status 503 no_leader".into(), 1)].into());
+    assert_eq!(Measurement { elapsed: Duration::from_secs(4), ..results }.rate_per_s(), 1.5);
 }
 
 #[test]
@@ -135,6 +143,15 @@ async fn a_run_reports_every_turn_and_backs_off_after_a_failure() {
     // A slow machine only sends fewer.
     assert!(sent <= 3, "{sent} requests");
     assert_eq!([failures.get(), results.errors.values().sum(), results.operations], [sent, sent, 0]);
+    assert!(results.elapsed >= 3 * FAILURE_PAUSE, "{:?}", results.elapsed);
+}
+
+#[tokio::test]
+async fn a_run_of_trades_keeps_the_quantity_level() {
+    let (target, seen) = serve("200 OK", "").await;
+    let results = Traffic::Market { trades_percent: 100 }.run(&target, 1, 2 * FAILURE_PAUSE, &stocks(), &|_| ()).await;
+    let sides = Vec::from_iter(seen.try_iter().map(|request| request.body["type"].clone()));
+    assert_eq!(sides, Vec::from_iter(["buy", "sell"].into_iter().cycle().take(results.operations as usize)));
 }
 
 #[tokio::test]
@@ -143,7 +160,8 @@ async fn a_client_does_not_pause_after_a_success() {
     // The runtime has one thread, so a task can run only if the client waits for something.
     let task = OnceCell::new();
     let has_waited = Cell::new(false);
-    let take_turn = async |_: &mut Client<'_>| {
+    let take_turn = async |client: &mut Client<'_>| {
+        assert!(client.connection.is_some(), "connecting must not count as latency");
         has_waited.set(task.get_or_init(|| tokio::spawn(async {})).is_finished());
         Ok(Turn::Lookup)
     };

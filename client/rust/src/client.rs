@@ -341,3 +341,27 @@ fn with_header(request: RequestBuilder, name: &str, value: Option<&str>) -> Requ
         None => request,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use futures::{FutureExt, future::join_all};
+
+    use super::*;
+    use crate::Start;
+
+    #[test]
+    fn calls_above_the_limit_wait_for_their_turn_but_a_feed_does_not() {
+        let mut bazaar = Bazaar::new("http://shop.invalid").unwrap();
+        let (started, attempts) = std::sync::mpsc::channel();
+        // No attempt ends, and none reaches the network.
+        Arc::get_mut(&mut bazaar.frontends).unwrap().transport = Arc::new(move |_, _| {
+            started.send(()).unwrap();
+            std::future::pending().boxed()
+        });
+        let mut calls = join_all((0..=ATTEMPTS_AT_ONCE_MAX).map(|_| bazaar.get_liveness()));
+        assert!((&mut calls).now_or_never().is_none());
+        assert_eq!(attempts.try_iter().count(), ATTEMPTS_AT_ONCE_MAX);
+        assert!(bazaar.stream_orders(Start::Now, None).now_or_never().is_none());
+        assert_eq!(attempts.try_iter().count(), 1);
+    }
+}

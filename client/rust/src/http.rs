@@ -145,16 +145,29 @@ mod tests {
         }
     }
 
-    #[tokio::test]
-    async fn a_request_that_tls_never_carried_gets_a_few_more_connections() {
+    fn builder() -> reqwest::ClientBuilder {
         #[allow(deprecated, reason = "the library uses ring too")]
         let _ = rustls::crypto::ring::default_provider().install_default();
+        Client::builder().no_proxy().tls_certs_only([])
+    }
+
+    /// A refusal would claim that the server has not seen the request.
+    #[tokio::test]
+    async fn a_time_limit_of_the_http_client_is_a_timeout() {
+        let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let client = builder().timeout(Duration::from_millis(1)).build().unwrap();
+        let error = client.post(format!("http://{}", silent.local_addr().unwrap())).send().await.unwrap_err();
+        assert_eq!(Failure::from(error), Failure::Timeout);
+    }
+
+    #[tokio::test]
+    async fn a_request_that_tls_never_carried_gets_a_few_more_connections() {
         for (scheme, closing, expected) in
             [("https", 0, 1), ("https", 3, 4), ("https", u32::MAX, CONNECTIONS_MAX), ("http", 3, 1)]
         {
             let calls = Arc::new(AtomicU32::new(0));
             let resolver = Closing { closing, calls: Arc::clone(&calls) };
-            let client = Client::builder().no_proxy().tls_certs_only([]).dns_resolver(resolver).build().unwrap();
+            let client = builder().dns_resolver(resolver).build().unwrap();
             let failure = send(client.post(format!("{scheme}://shop.invalid")).body("order")).await.unwrap_err();
             assert_eq!(calls.load(SeqCst), expected, "{scheme}, {closing}");
             assert_eq!(failure == Failure::Refused("the real reason".into()), closing < expected, "{failure}");

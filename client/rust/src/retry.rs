@@ -129,8 +129,9 @@ mod tests {
             attempts += 1;
             async { Err::<(), _>(Failure::Timeout) }
         };
-        let Attempted { retries, .. } = retrying(2 * WAIT_FIRST + WAIT_FIRST / 2, fail).await;
+        let Attempted { retries, elapsed, .. } = retrying(2 * WAIT_FIRST + WAIT_FIRST / 2, fail).await;
         assert!(attempts <= 2 && retries == attempts - 1, "{attempts} attempts, {retries} retries");
+        assert!(retries == 0 || elapsed >= WAIT_FIRST, "{elapsed:?}");
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use std::{
     collections::{HashMap, VecDeque},
     sync::{Arc, Mutex},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use serde_json::{Value, json};
@@ -167,6 +167,31 @@ async fn a_denied_retry_has_an_unknown_outcome_only_if_the_first_attempt_may_hav
 }
 
 #[tokio::test]
+async fn a_call_retries_more_than_once_by_default_and_within_its_own_budget() {
+    let frontend = Frontend::start([]).await;
+    for bazaar in [frontend.client(), frontend.client().retry_for(Duration::from_secs(60))] {
+        frontend.then([response(502, "", ""), response(502, "", ""), ok()]);
+        bazaar.get_liveness().await.unwrap();
+        assert_eq!(frontend.lines(), ["GET /livez"; 3]);
+    }
+}
+
+#[tokio::test]
+async fn an_error_page_of_a_proxy_is_quoted_up_to_120_characters() {
+    let frontend = Frontend::start([response(500, "", format!("\n {}", "ä".repeat(121)))]).await;
+    let failure = Failure::from(frontend.client().get_liveness().await.unwrap_err());
+    assert_eq!(failure, Failure::Foreign { status: 500, text: "ä".repeat(120) });
+}
+
+#[tokio::test]
+async fn a_stock_name_that_no_url_can_carry_is_not_found_without_a_request() {
+    let frontend = Frontend::start([]).await;
+    let error = client_of(&[&frontend]).get_stock("..".parse().unwrap()).await.unwrap_err();
+    assert!(error.kind() == Some(ErrorKind::StockNotFound) && error.to_string().starts_with("/stocks/..: "), "{error}");
+    assert!(frontend.requests().is_empty());
+}
+
+#[tokio::test]
 async fn the_token_does_not_follow_a_redirect() {
     let elsewhere = Frontend::start([ok()]).await;
     let frontend = Frontend::start([response(307, &format!("location: {}/\r\n", elsewhere.url), "")]).await;
@@ -213,6 +238,7 @@ async fn every_argument_of_a_read_reaches_the_frontend() {
     let holds = BasketFilter { account: account.clone(), made_by: Some("web".parse().unwrap()), after: Some(3) };
     let events = EventFilter { name, account: account.clone(), after: Some(4), since: Some(Timestamp::default()) };
     // The frontend closes each connection, so all of them fail.
+    bazaar.get_stock(name.unwrap()).await.unwrap_err();
     bazaar.accept_stale().get_stock(name.unwrap()).await.unwrap_err();
     bazaar.accept_stale().get_stocks().await.unwrap_err();
     bazaar.accept_stale().list_stocks("a/", name).next_page(0).await.unwrap_err();
@@ -228,6 +254,7 @@ async fn every_argument_of_a_read_reaches_the_frontend() {
     bazaar.stream_events(Start::Now, account.as_ref()).await.unwrap_err();
     bazaar.get_readiness().await.unwrap_err();
     let expected = [
+        "GET /stocks/a%2Fb",
         "GET /stocks/a%2Fb?consistency=stale",
         "GET /stocks?consistency=stale",
         "GET /stocks?prefix=a%2F&consistency=stale&limit=1&after=a%2Fb",
@@ -260,6 +287,24 @@ async fn a_list_stays_with_its_cluster_and_advances_only_past_the_items_that_it_
 }
 
 #[tokio::test]
+async fn a_list_whose_cursor_does_not_advance_fails() {
+    let page = || response(200, "", json!({"data": [order(1)], "next_after": 1}));
+    let frontend = Frontend::start([page(), page()]).await;
+    let error = frontend.client().list_orders(&OrderFilter::default()).all().await.unwrap_err();
+    assert_eq!(Failure::from(error).to_string(), "status 200: the pagination cursor did not advance");
+}
+
+#[tokio::test]
+async fn an_invalid_item_of_a_feed_is_an_error_that_names_its_request() {
+    let frontend = Frontend::start([stream("id: 1\ndata: {}\n\n")]).await;
+    let mut feed = frontend.client().stream_orders(Start::Beginning, None).await.unwrap();
+    let Err(Error::Failed(last)) = feed.next().await else { panic!("the item was accepted") };
+    assert_eq!(last.url, format!("{}/orders/stream?after=0", frontend.url));
+    assert_eq!(last.request_id, frontend.requests()[0].headers["x-request-id"]);
+    assert!(last.failure.to_string().starts_with("status 200: invalid stream: missing field"), "{last}");
+}
+
+#[tokio::test]
 async fn a_feed_resumes_at_its_cursor_with_a_short_wait_after_each_item() {
     let item = |number| stream(&format!("event: later\ndata: x\n\nid: {number}\ndata: {}\n\n", order(number)));
     let broken = Frontend::start([]).await;
@@ -267,10 +312,12 @@ async fn a_feed_resumes_at_its_cursor_with_a_short_wait_after_each_item() {
     let mut feed = client_of(&[&broken, &frontend]).stream_orders(Start::Beginning, None).await.unwrap();
     let (report, reports) = std::sync::mpsc::channel();
     feed.on_disconnect(move |cursor, _, wait| report.send((cursor.number, wait.as_millis())).unwrap());
+    let start = Instant::now();
     for number in 1..=3 {
         assert_eq!(feed.next().await.unwrap().number, number);
     }
     assert_eq!(Vec::from_iter(reports.try_iter()), [(1, 100), (2, 100)]);
+    assert!(start.elapsed() >= Duration::from_millis(200), "it waits as long as it reports");
     let expected = (0..3).flat_map(|after| [PROBE.to_owned(), format!("GET /orders/stream?after={after}")]);
     assert_eq!(frontend.lines(), Vec::from_iter(expected));
 }

@@ -92,9 +92,14 @@ fn parts(entry: &Entry) -> (u128, u64) {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
     use crate::SCRATCH_MEMORY_BYTES_MAX;
+
+    /// Keys whose scratch file could not be written.
+    pub(in crate::check) fn on_a_full_disk() -> Keys {
+        Keys { file: Err(io::Error::other("disk full")), ..Keys::default() }
+    }
 
     #[test]
     fn repeated_keys_are_found_among_more_than_stay_in_memory() {

@@ -105,6 +105,7 @@ mod tests {
     use bazaar_shop::{Cents, IdempotencyKey, Quantity, Side};
 
     use super::*;
+    use crate::check::keys::tests::on_a_full_disk;
 
     fn order(number: u64, side: Side, stock_version: u64) -> OrderView {
         OrderView {
@@ -201,5 +202,13 @@ mod tests {
         let first =
             (1..=3).map(|index| format!("order {} reuses the key of order {}; ", 2 * (pairs + index), 2 * index));
         assert!(details[1].starts_with(&String::from_iter(first)), "{details:?}");
+    }
+
+    #[test]
+    fn keys_that_cannot_be_compared_fail_their_check() {
+        let mut audit = OrderAudit { keys: on_a_full_disk(), ..OrderAudit::default() };
+        audit.take(&order(1, Side::Buy, 2));
+        let details = "cannot compare the keys in a temporary file: disk full; check TMPDIR";
+        assert_eq!(audit.rows(1)[1], Row::fail("keys are unique", details));
     }
 }

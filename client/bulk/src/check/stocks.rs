@@ -347,6 +347,14 @@ mod tests {
     }
 
     #[test]
+    fn a_copy_of_a_stock_that_was_listed_during_the_reads_may_be_missing_or_have_its_first_version() {
+        for catalog in [vec![], vec![StockView { version: 1, ..stock().view() }]] {
+            let row = agreement(&Vec::new(), &StockCopies { catalog: Ok(catalog), ..copies(&stock()) });
+            assert!(row.passed, "{row:?}");
+        }
+    }
+
+    #[test]
     fn each_copy_that_differs_is_named() {
         let old = InventoryStock { version: 4, ..stock() };
         let mut wrong = copies(&stock());
@@ -366,6 +374,7 @@ mod tests {
     fn the_quantities_cannot_be_checked_without_a_replica() {
         let none = StockCopies { replicas: vec![], ..copies(&stock()) };
         assert_eq!(failed(&none, &events()), [REBUILT]);
+        assert_eq!(Rebuilt::new(&none.replicas).needed(), 0);
     }
 
     /// What is said about a replica that has these stocks after these events.
