@@ -127,3 +127,19 @@ impl From<hyper::Error> for CallError {
         Self::of(&error, false, false)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_active_refusal_shows_that_a_process_is_down() {
+        for (kind, expected) in [
+            (io::ErrorKind::ConnectionRefused, CallError::Refused),
+            (io::ErrorKind::TimedOut, CallError::Timeout),
+            (io::ErrorKind::HostUnreachable, CallError::Broken("why".into())),
+        ] {
+            assert_eq!(connect_error(&io::Error::new(kind, "why")), expected);
+        }
+    }
+}

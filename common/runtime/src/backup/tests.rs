@@ -122,6 +122,16 @@ fn a_backup_is_an_ordinary_tar_archive_with_the_manifest_first() {
 }
 
 #[test]
+fn a_reader_reports_the_checksums_in_the_archive_and_the_size_of_its_files() {
+    let bytes = small();
+    let mut archive = tar::Archive::new(&bytes[..]);
+    let entries = Vec::from_iter(archive.entries().unwrap().map(|entry| io::read_to_string(entry.unwrap()).unwrap()));
+    let reader = Reader::open(&bytes[..]).unwrap();
+    assert_eq!((reader.id(), reader.manifest().bytes()), (entries[1].trim_end(), 22));
+    assert_eq!(reader.unpack(|_| Ok(io::sink())).unwrap().checksum, entries[5].trim_end());
+}
+
+#[test]
 fn a_header_with_another_name_size_or_checksum_is_rejected_before_its_file_is_created() {
     let start = start_with(&manifest_of(&Contents::from([("a".to_owned(), b"1".to_vec())])));
     let mut flipped = header("state/a", 1).unwrap();

@@ -134,3 +134,29 @@ fn with_status(error: &ApiError, body: Vec<u8>) -> Response {
     }
     response
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json, to_value};
+
+    use super::*;
+
+    #[test]
+    fn problem_details_have_everything_that_a_client_can_act_on() {
+        let lines = json!([{"index": 1, "kind": "insufficient_quantity", "message": "of the line", "available": 4}]);
+        let error = ApiError {
+            outcome: Some(CommitStatus::NotApplied),
+            stale_available: true,
+            available: Some(3),
+            price: Some(Cents::new(700).unwrap()),
+            lines: from_value(lines.clone()).unwrap(),
+            ..ApiError::new(ErrorKind::InsufficientQuantity, "why")
+        };
+        let expected = json!({
+            "type": "urn:bazaar:error:insufficient_quantity", "title": "insufficient_quantity", "status": error.code,
+            "detail": "why", "kind": "insufficient_quantity", "outcome": "not_applied", "stale_available": true,
+            "available": 3, "price": error.price, "lines": lines,
+        });
+        assert_eq!(to_value(Problem::of(&error)).unwrap(), expected);
+    }
+}

@@ -164,6 +164,7 @@ mod tests {
             let request = Request::post("/").header(header, "\"1\"").body(body.into()).unwrap();
             let ApiFailure(error) = change_all(&Deciding(None), &Sender::Unrestricted, request).await.unwrap_err();
             assert!(error.kind == ErrorKind::InvalidRequest && error.message.starts_with(reason), "{error}");
+            assert_eq!(error.outcome, Some(CommitStatus::Unknown), "any batch may be a retry");
         }
     }
 
@@ -180,5 +181,15 @@ mod tests {
             assert_eq!(response.status(), 404);
             assert_eq!([names::IDEMPOTENCY_KEY, names::IDEMPOTENCY_REPLAYED].map(header), [Some("a"), replayed]);
         }
+    }
+
+    #[tokio::test]
+    async fn a_rejected_change_is_a_result_of_its_batch() {
+        let leader = Deciding(Some(Decision::Fresh(Outcome::Rejected(Rejection::StockNotFound))));
+        let request = Request::post("/").body(json!({"changes": [removal()]}).to_string().into()).unwrap();
+        let response = change_all(&leader, &Sender::Unrestricted, request).await.unwrap();
+        let body = axum::body::to_bytes(response.into_body(), usize::MAX).await.unwrap();
+        let Data::<[ErrorBody; 1]> { data: [result] } = serde_json::from_slice(&body).unwrap();
+        assert_eq!(result.error.kind, ErrorKind::StockNotFound);
     }
 }

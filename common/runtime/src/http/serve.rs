@@ -463,4 +463,27 @@ mod tests {
         drop(client);
         serving.await;
     }
+
+    #[tokio::test]
+    async fn a_client_gets_the_whole_time_to_send_a_header_and_to_read_a_response() {
+        let limit = Duration::from_millis(80);
+        for (sent, limits) in [
+            ("", HttpLimits { header_read_timeout: limit, ..HttpLimits::default() }),
+            ("GET / HTTP/1.1\r\nhost: x\r\n\r\n", HttpLimits { write_stall_max: limit, ..HttpLimits::default() }),
+        ] {
+            // No response fits into this buffer.
+            let (mut client, stream) = duplex(32);
+            client.write_all(sent.as_bytes()).await.unwrap();
+            let start = std::time::Instant::now();
+            Server { limits, ..server(Router::new()) }.serve(stream, None).await;
+            assert!(start.elapsed() >= limit, "{sent}");
+        }
+    }
+
+    #[test]
+    fn by_default_a_listener_outwaits_load_balancers_and_the_connect_timeout_of_other_processes() {
+        let limits = HttpLimits::default();
+        assert!(limits.header_read_timeout > Duration::from_secs(60));
+        assert!(limits.handshake_timeout.min(limits.write_stall_max) >= crate::client::CONNECT_TIMEOUT);
+    }
 }

@@ -175,7 +175,12 @@ mod tests {
         }
         deadline_of_stall(&mut limited);
         shutdown.cancel();
-        assert!(deadline_of_stall(&mut limited) <= tokio::time::Instant::now() + STALL_AT_SHUTDOWN_MAX);
+        let start = tokio::time::Instant::now();
+        let deadline = deadline_of_stall(&mut limited);
+        assert!((start..=tokio::time::Instant::now()).contains(&(deadline - STALL_AT_SHUTDOWN_MAX)));
+        // Only a stalled machine reaches the deadline, and the write then fails.
+        let _ = limited.write_all(&[0]).now_or_never();
+        assert_eq!(limited.stalled.unwrap().deadline(), deadline, "the timer restarts only once");
     }
 
     #[tokio::test]

@@ -395,6 +395,7 @@ pub(super) mod tests {
         let voters = addresses(&[2, 4, 5]);
         directory.reported(2, &"a".parse().unwrap(), StatusReport { voters: voters.clone(), ..following(4, 5) });
         assert_eq!(ids(&directory), [4, 3, 2, 1], "a follower adds only its leader");
+        assert_eq!(directory.address(4), Some("replica-4:1"));
         directory.reported(4, &"a".parse().unwrap(), StatusReport { voters, ..leading(4, 5) });
         assert_eq!(ids(&directory), [5, 4, 3, 2, 1]);
         directory.reported(4, &"a".parse().unwrap(), StatusReport { voters: addresses(&[2, 4]), ..leading(4, 5) });

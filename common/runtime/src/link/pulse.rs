@@ -114,6 +114,7 @@ mod tests {
         pulse.heard(start);
         fall_silent(&mut pulse, start);
         assert!(pulse.is_unstable(start));
+        assert!(pulse.is_unstable(start + UNSTABLE_WINDOW - Duration::from_millis(1)));
         assert!(!pulse.is_unstable(start + UNSTABLE_WINDOW));
     }
 
@@ -129,10 +130,12 @@ mod tests {
 
     #[test]
     fn the_round_trip_ignores_a_busy_moment_and_follows_a_persistent_change() {
-        let mut pulse = Pulse::new(Instant::now());
+        let start = Instant::now();
+        let mut pulse = Pulse::new(start);
         let millis = Duration::from_millis;
         pulse.measured(millis(1));
-        for _ in 1..ROUND_TRIP_SAMPLES {
+        for ping in 1..ROUND_TRIP_SAMPLES as u32 {
+            pulse.heard(start + PING_EVERY * ping);
             pulse.measured(millis(80));
             assert_eq!(pulse.round_trip(), Some(millis(1)));
         }

@@ -310,7 +310,9 @@ mod tests {
             let host = format!("replica-{id}");
             format!("[[replica]]\nid = {id}\nservice = '{host}:1'\npeers = '{host}:2'\nadmin = '{host}:3'\n")
         };
-        let config = ClusterConfig::parse(&[1, 2, 3].map(replica).concat()).unwrap();
+        let config =
+            ClusterConfig::parse(&([1, 2, 3].map(replica).concat() + "[frontend]\nhealth_check_interval_ms = 350"))
+                .unwrap();
         Replicas::new(&config, Connector::default(), None, public.map(|address| address.parse().unwrap()))
     }
 
@@ -379,7 +381,7 @@ mod tests {
 
     #[tokio::test]
     async fn from_the_second_check_a_frontend_asks_the_followers_of_an_unreachable_leader_in_turn() {
-        for (public, expected) in [(FRONTEND, [&[][..], &[2], &[1], &[2], &[], &[1]]), (CATALOG, [&[][..]; 6])] {
+        for (public, expected) in [(FRONTEND, [&[][..], &[2], &[1], &[2], &[], &[1], &[1]]), (CATALOG, [&[][..]; 7])] {
             let replicas = replicas(public);
             let mut wires = [1, 2].map(|id| (id, Wire::to(&replicas, id)));
             report(&replicas, 1, following(3, 5));
@@ -406,6 +408,7 @@ mod tests {
     #[tokio::test]
     async fn health_checks_give_up_a_silent_leader_and_ask_its_follower_to_lead() {
         let mut replicas = replicas(FRONTEND);
+        assert_eq!(replicas.check_every, Duration::from_millis(350));
         Arc::get_mut(&mut replicas).unwrap().check_every = Duration::from_millis(5);
         let mut follower = Wire::to(&replicas, 1);
         let silent = unconnected(None);
@@ -427,6 +430,9 @@ mod tests {
             }
         }
         assert_eq!(replicas.directory().unreachable_leader(), [(1, 3)]);
+        replicas.update(|directory| directory.failed(2, CallError::Refused));
+        let why = replicas.directory().why_no_leader().message;
+        assert!(why.contains("replica 3: timeout"), "{why}");
     }
 
     #[tokio::test]
@@ -492,6 +498,7 @@ mod tests {
         tokio::spawn(Arc::clone(&replicas).stay_connected(1, dialer));
         let (hello, mut link) = links.recv().await.unwrap();
         assert!(hello.from == Identity::Frontend && hello.details.wants_status);
+        assert_eq!(hello.binary_version, bazaar_shop::version::NEWEST);
         let check = tokio::time::timeout(Duration::from_secs(60), link.receive()).await.unwrap().unwrap().0;
         let public = "127.0.0.1:8080".parse().ok();
         assert!(matches!(check, ToReplica::CheckHealth { frontend, .. } if frontend == public), "{check:?}");

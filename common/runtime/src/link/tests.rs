@@ -42,7 +42,11 @@ pub(super) fn unconnected<Out>(local_ip: Option<IpAddr>) -> Link<Out, ()> {
 
 /// A message in wire format: a length prefix, then the frame.
 fn framed(message: &impl Serialize) -> Vec<u8> {
-    let frame = codec::encode(&Frame::Message(message, Cause::default()));
+    with_length(&Frame::Message(message, Cause::default()))
+}
+
+fn with_length(frame: &Frame<impl Serialize>) -> Vec<u8> {
+    let frame = codec::encode(frame);
     [&u32::try_from(frame.len()).unwrap().to_be_bytes()[..], &frame].concat()
 }
 
@@ -52,6 +56,8 @@ async fn a_slow_message_arrives_while_a_silent_link_closes() {
     let mut slow: Link<(), String> = over(near);
     let (near, mut silent_peer) = duplex(16_384);
     let mut silent: Link<(), String> = over(near);
+    let sent_at = Duration::from_secs(7);
+    peer.write_all(&with_length(&Frame::<()>::Ping { sent_at, padding: Bytes::new() })).await.unwrap();
     let text = "x".repeat(15);
     let frame = codec::encode(&Frame::Message(&text, Cause::default()));
     peer.write_u32(frame.len().try_into().unwrap()).await.unwrap();
@@ -64,10 +70,18 @@ async fn a_slow_message_arrives_while_a_silent_link_closes() {
     assert!(silent.receive().await.is_none());
     assert!(silent.is_awaited());
 
+    drop(slow);
+    let mut written = Vec::new();
+    peer.read_to_end(&mut written).await.unwrap();
+    let pong = with_length(&Frame::<()>::Pong { sent_at });
+    assert!(written.windows(pong.len()).any(|bytes| bytes == pong), "a pong has the time of its ping");
+
     let mut pings = BytesMut::new();
     while silent_peer.read_buf(&mut pings).await.unwrap() > 0 {}
     for (number, frame) in (1..).zip(std::iter::from_fn(|| next_frame(&mut pings, usize::MAX).unwrap())) {
-        let Ok(Frame::<()>::Ping { padding, .. }) = codec::decode(&frame) else { panic!("{frame:?}") };
+        let Ok(Frame::<()>::Ping { padding, sent_at }) = codec::decode(&frame) else { panic!("{frame:?}") };
+        // Only the second ping may come early, to fall together with other timers.
+        assert!(sent_at + 2 * PING_EVERY >= PING_EVERY * number, "ping {number} at {sent_at:?}");
         assert_eq!(padding.len(), if number % 10 == 0 { 1_500 } else { 0 }, "every tenth ping fills a packet");
     }
 }
@@ -172,6 +186,7 @@ async fn a_closed_link_fails_its_calls_queues_nothing_and_has_no_round_trip() {
 #[tokio::test]
 async fn any_bytes_are_progress_unless_they_arrive_after_the_peer_has_given_up() {
     let link: Link<(), ()> = unconnected(None);
+    assert_eq!((link.partly_received_bytes(), link.partly_received_at()), (0, None));
     let (received, mut messages) = mpsc::channel::<(String, Cause)>(8);
     let read = async |bytes: &[u8]| link.shared.read(bytes, &received, TEST_FRAME_BYTES_MAX).await;
     let bytes = framed(&"text");
@@ -188,4 +203,14 @@ async fn any_bytes_are_progress_unless_they_arrive_after_the_peer_has_given_up()
     link.shared.pulse.lock().heard(Instant::now() - Duration::from_secs(4));
     assert_eq!(read(&bytes).await.unwrap_err().kind(), io::ErrorKind::TimedOut);
     assert!(messages.is_empty());
+}
+
+#[tokio::test]
+async fn a_message_carries_the_id_of_its_request_up_to_a_limit() {
+    for (bytes, is_kept) in [(REQUEST_ID_BYTES_MAX, true), (REQUEST_ID_BYTES_MAX + 1, false)] {
+        let id = "a".repeat(bytes);
+        let cause = Cause::of(Some(&RequestContext::of(RequestId(id.parse().unwrap()))));
+        let found = cause.scope("work", async { RequestId::current() }).await;
+        assert_eq!(found.as_ref().map(RequestId::as_str), is_kept.then_some(id.as_str()));
+    }
 }

@@ -159,6 +159,7 @@ mod tests {
         for (host, origin, is_own) in [
             ("127.0.0.1:8080", "http://127.0.0.1:8080", true),
             ("shop.example:443", "https://shop.example", true),
+            ("shop.example:80", "http://shop.example", true),
             ("[::1]:8080", "http://[::1]:8080", true),
             ("127.0.0.1:8080", "http://127.0.0.1:9090", false),
             ("127.0.0.1:8080", "https://evil.example", false),

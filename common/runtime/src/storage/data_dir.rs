@@ -390,6 +390,14 @@ mod tests {
     }
 
     #[test]
+    fn no_server_can_lock_a_directory_while_a_tool_reads_it() {
+        let directory = tempfile::tempdir().unwrap();
+        let lock = fs::File::create(directory.path().join("LOCK")).unwrap();
+        let _reading = DataDir::lock_stopped(directory.path()).unwrap();
+        assert!(matches!(lock.try_lock(), Err(fs::TryLockError::WouldBlock)));
+    }
+
+    #[test]
     fn the_parent_of_data_directories_is_refused_with_their_names() {
         let directory = tempfile::tempdir().unwrap();
         let refusal_with = |names: &[&str]| {

@@ -212,6 +212,7 @@ mod tests {
         let rooms = [INODES_MIN, INODES_MIN - 1, 0].map(|inodes| with(inodes).room(0, Reserve::Allocated));
         assert_eq!(rooms, [Room::Enough, Room::Reserve, Room::Exhausted]);
         assert!(with(INODES_MIN).warning(0).is_some_and(|text| text.contains("inodes")));
+        assert!(with(PLENTY_INODES - 1).warning(0).is_some());
     }
 
     #[test]
@@ -231,6 +232,44 @@ mod tests {
             assert_eq!(at(reserve / 4).room(stored, Reserve::Released), Room::Exhausted);
             assert_eq!(at(margin + 2 * reserve).room(stored, Reserve::Released), Room::Enough);
         }
+    }
+
+    #[test]
+    fn the_needed_space_grows_with_the_disk_and_the_database_up_to_their_limits() {
+        // All in MiB.
+        for (size, stored, needed, warning_below) in [
+            (64, 0, [8, 16, 18], 24),
+            (4_096, 300, [556, 812, 876], 1_368),
+            (16_384, 5_000, [1_280, 1_536, 1_600], 2_816),
+        ] {
+            let at = |free| Space { size: size << 20, free, free_inodes: u64::MAX };
+            let states = [Reserve::Allocated, Reserve::Pending, Reserve::Released];
+            assert_eq!(states.map(|state| at(0).needed(stored << 20, state)), needed.map(|mib| mib << 20), "{size}");
+            let warns = [0, 1].map(|less| at((warning_below << 20) - less).warning(stored << 20).is_some());
+            assert_eq!(warns, [false, true], "{size}");
+        }
+    }
+
+    #[test]
+    fn an_upload_must_leave_room_for_a_replica_that_has_released_its_reserve() {
+        let directory = std::env::temp_dir();
+        let bytes = 1 << 60;
+        let needed = bytes + Space::of(&directory).unwrap().needed(7 << 20, Reserve::Released);
+        let error = require_room(&directory, bytes, 7 << 20).unwrap_err().to_string();
+        assert!(error.contains(&format!(": {} MB needed", needed.div_ceil(1_000_000))), "{error}");
+    }
+
+    #[test]
+    fn a_disk_is_measured_in_the_bytes_that_an_ordinary_user_can_write() {
+        let directory = std::env::temp_dir();
+        let agrees = |_| {
+            let disk = rustix::fs::statvfs(&directory).unwrap();
+            let space = Space::of(&directory).unwrap();
+            [space.size, space.free, crate::telemetry::process::free_bytes(&directory)]
+                == [disk.f_blocks, disk.f_bavail, disk.f_bavail].map(|blocks| blocks * disk.f_frsize)
+        };
+        // Other processes may write between two measurements.
+        assert!((0..10_000).any(agrees));
     }
 
     #[test]

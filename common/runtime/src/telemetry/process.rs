@@ -76,7 +76,9 @@ fn number_after(text: &str, name: &str) -> Option<f64> {
 
 #[cfg(test)]
 mod tests {
-    use super::{number_after, record_start, render, require_space};
+    use std::time::Duration;
+
+    use super::{ClockId, clock_gettime, number_after, record_start, render, require_space};
 
     #[test]
     fn a_full_disk_is_reported_with_both_sizes() {
@@ -97,7 +99,14 @@ mod tests {
     fn a_process_has_cpu_time_memory_threads_and_open_files() {
         record_start();
         let mut out = String::new();
+        let cpu = || Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap().as_secs_f64();
+        let before = cpu();
         render(&mut out);
+        assert!((before..=cpu()).contains(&number_after(&out, "process_cpu_seconds_total ").unwrap()), "{out}");
+        assert!(number_after(&out, "process_resident_memory_bytes ").unwrap() > 1e6, "not in bytes: {out}");
+        for line in ["# TYPE process_cpu_seconds_total counter\n", "# TYPE process_threads gauge\n"] {
+            assert!(out.contains(line), "{line} in {out}");
+        }
         let metrics = [
             "process_cpu_seconds_total",
             "process_resident_memory_bytes",

@@ -2,19 +2,33 @@
 
 use std::fs;
 
-use axum::http::{HeaderMap, HeaderValue, header};
+use axum::{
+    Router,
+    http::{HeaderMap, HeaderValue, header},
+    routing::any,
+};
 use bazaar_protocol::{ErrorKind, config::AuthConfig};
 use bazaar_runtime::{
     Auth,
-    security::auth::{
-        Sender,
-        tokens::{self, Permission, Tokens},
+    security::{
+        audit::Requester,
+        auth::{
+            Sender,
+            tokens::{self, Permission, Tokens},
+        },
     },
-    telemetry::warnings,
+    telemetry::{
+        self,
+        warnings::{self, Topic},
+    },
 };
 use tempfile::TempDir;
 
-use crate::testing::alone;
+use crate::{
+    metric,
+    requests::{listen, send},
+    testing::{alone, logged},
+};
 
 const TRADER: &str = "of-the-trader";
 const READER: &str = "of-the-reader";
@@ -99,6 +113,7 @@ async fn anonymous_reads_permit_nothing_but_lookups() {
     let anonymous = auth.admit(&with(&[]), None).unwrap();
     assert!(!anonymous.sees_all() && !Permission::ALL.into_iter().any(|wanted| anonymous.permits(wanted)));
     assert!(matches!(Auth::default().admit(&with(&[]), None), Ok(Sender::Unrestricted)));
+    assert!(matches!(Auth::default().check(&with(&[]), Permission::Trade), Ok(Sender::Unrestricted)));
 }
 
 #[tokio::test]
@@ -203,5 +218,44 @@ fn an_expiring_token_and_a_skipped_entry_are_warnings_until_the_file_is_correcte
         fs::write("tokens.toml", entry("till", TRADER, "\"trade\"", "")).unwrap();
         auth.reload();
         assert_eq!(warnings::all(), [""; 0]);
+        fs::remove_file("tokens.toml").unwrap();
+        auth.reload();
+        assert!(warnings::of(Topic::File).concat().starts_with("the tokens in tokens.toml failed to load"));
+    });
+}
+
+#[tokio::test]
+async fn a_stream_may_continue_as_long_as_its_token_may_read() {
+    let dir = TempDir::new().unwrap();
+    let auth = auth(&dir, false);
+    let headers = with(&[&format!("Bearer {READER}")]);
+    let may_continue = auth.still_permits(&headers, auth.check(&headers, Permission::Read).unwrap());
+    assert!(may_continue());
+    fs::write(dir.path().join("tokens.toml"), entry("till", TRADER, "\"trade\"", "")).unwrap();
+    auth.reload();
+    assert!(!may_continue());
+}
+
+#[test]
+fn an_action_is_logged_with_its_token_and_a_refusal_is_shortened_and_counted_by_kind() {
+    alone(async || {
+        telemetry::begin(&[]);
+        let dir = TempDir::new().unwrap();
+        let routes = Router::new().route("/{any}", any(async |requester: Requester| requester.log("act")));
+        let address = listen(auth(&dir, false).guard(|_| Some(Permission::Trade), routes)).await;
+        let line = format!("POST /{}", "a".repeat(200));
+        let quoted = format!("request={:?}", &line[..160]);
+        for (token, expected) in [
+            (TRADER, "token=\"till\"".to_owned()),
+            (READER, format!("{quoted} reason=\"the token 'page' lacks the scope 'trade'\"")),
+            (OLD, format!("{quoted} reason=\"the token is invalid or has expired\"")),
+        ] {
+            send(address, &line, &format!("authorization: Bearer {token}\r\n")).await;
+            let lines = logged();
+            assert!(lines.iter().any(|line| line.ends_with(&expected)), "{lines:?}");
+        }
+        for kind in ["forbidden", "unauthenticated"] {
+            assert_eq!(metric(&format!("bazaar_auth_refusals_total{{kind=\"{kind}\"}}")), Some(1.0), "{kind}");
+        }
     });
 }

@@ -9,7 +9,10 @@ use bazaar_protocol::config::ClusterConfig;
 use bazaar_runtime::{
     Tls,
     security::tls::Identity,
-    telemetry::{self, warnings},
+    telemetry::{
+        self,
+        warnings::{self, Topic},
+    },
 };
 use rcgen::{BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, KeyPair};
 use rustls::HandshakeKind;
@@ -61,8 +64,11 @@ fn the_first_ca_to_expire_is_announced_thirty_days_ahead_and_a_broken_one_is_ski
         let end = add_ca(29, "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n");
         let tls = load(&directory);
         assert_warnings(&["ca.pem expires at", "ca.pem was loaded without 1 of its entries: invalid CA certificate"]);
+        assert_eq!([Topic::Certificate, Topic::File].map(|topic| warnings::of(topic).len()), [1, 1]);
         assert_eq!(metric(&series), end);
         let end = add_ca(30, "");
+        tls.reload();
+        // This one finds no change.
         tls.reload();
         assert_warnings(&[]);
         assert_eq!(metric(&series), end);
@@ -80,6 +86,7 @@ fn a_certificate_that_others_reject_is_a_warning_and_any_files_may_replace_it() 
         let tls = load(&directory);
         let rejected = "other processes will reject this process's certificate: the CA";
         assert_warnings(&[rejected]);
+        assert_eq!(warnings::of(Topic::Certificate), warnings::all());
         next.sign_catalog();
         for (files, expected) in [(&["ca.pem"][..], &[rejected][..]), (&["catalog.pem", "catalog.key"], &[])] {
             for file in files {

@@ -1,6 +1,9 @@
 //! Client limit tests. The timeouts are short, but the tests do not depend on their exact duration.
 
-use std::{net::SocketAddr, time::Duration};
+use std::{
+    net::SocketAddr,
+    time::{Duration, Instant},
+};
 
 use axum::{
     Router,
@@ -410,8 +413,10 @@ async fn a_stopping_listener_closes_idle_connections_after_the_grace_period() {
     let mut client = TcpStream::connect(listening.address).await.unwrap();
     client.write_all(b"GET /routed HTTP/1.1\r\nhost: x\r\n\r\n").await.unwrap();
     client.read_u8().await.unwrap();
+    let start = Instant::now();
     drop(listening);
     assert!(rest_of(&mut client).await.ends_with("routed"));
+    assert!(start.elapsed() >= SHORT);
 }
 
 #[tokio::test]

@@ -1,6 +1,6 @@
 //! What a listener does around a handler: ids, checks, error formats, logs and metrics.
 
-use std::net::SocketAddr;
+use std::{net::SocketAddr, time::Duration};
 
 use axum::{Router, extract::Request, response::Response, routing::any};
 use bazaar_protocol::{ApiError, ErrorKind};
@@ -52,9 +52,14 @@ pub(crate) async fn listen(service: impl Into<HttpService>) -> SocketAddr {
 
 /// Starts a public and an internal listener.
 async fn listeners() -> [SocketAddr; 2] {
+    let fail = async || {
+        // This gives the request a duration that shows in the log.
+        tokio::time::sleep(Duration::from_millis(1)).await;
+        ApiFailure::new(ErrorKind::NoLeader, "wait")
+    };
     let routes = || {
         let routes = probes::liveness()
-            .route("/fail", any(async || ApiFailure::new(ErrorKind::NoLeader, "wait")))
+            .route("/fail", any(fail))
             .route("/large", any(async || ApiFailure::new(ErrorKind::HeaderTooLarge, "shorten it")))
             .route("/act", any(async |requester: Requester| requester.log("act")));
         openapi::finish(routes, "", "")
@@ -120,7 +125,10 @@ fn failures_refusals_and_actions_are_logged_and_every_public_response_is_counted
                 public,
                 "GET /fail",
                 "x-request-id: a\r\n",
-                &[r#"request failed request="a" method="GET""#, "counted 503"],
+                &[
+                    r#"request failed request="a" method="GET" path="/fail" status=503 kind="no_leader" took_ms="#,
+                    "counted 503",
+                ],
             ),
             (public, "GET /livez", "x-stranger: 1\r\n", &[refused, "counted 401"]),
             (internal, "GET /fail", "", &[]),
@@ -131,6 +139,7 @@ fn failures_refusals_and_actions_are_logged_and_every_public_response_is_counted
             let lines = Vec::from_iter(logged().into_iter().filter(|line| !line.contains("slow request")));
             let is_expected = lines.iter().zip(expected).all(|(line, part)| line.contains(part));
             assert!(is_expected && lines.len() == expected.len(), "{line}: {lines:?}");
+            assert!(!lines.concat().contains("took_ms=0"), "{lines:?}");
         }
     });
 }

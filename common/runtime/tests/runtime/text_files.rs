@@ -24,6 +24,7 @@ fn a_byte_order_mark_selects_the_encoding_and_is_no_part_of_the_text() {
 #[test]
 fn a_binary_or_too_large_file_is_refused() {
     assert!(read(b"a\nPK\x03\x04\0\0").unwrap_err().contains("line 2 has a NUL character"));
+    assert!(read(b"a\0\nb").unwrap_err().contains("line 1 has a NUL character"));
     let largest = vec![b'a'; SETTINGS.bytes() as usize];
     assert_eq!(read(&largest).unwrap().len(), largest.len());
     assert!(read(&[&largest[..], b"a"].concat()).unwrap_err().contains("larger than 1 MiB"));

@@ -1,6 +1,9 @@
 //! TLS tests: client certificates, process identities and file reloading.
 
-use std::{fs, time::Duration};
+use std::{
+    fs,
+    time::{Duration, Instant},
+};
 
 use axum::{Router, routing::get};
 use bazaar_protocol::{CommitStatus, config::TlsConfig, internal::ClientHello};
@@ -233,11 +236,13 @@ async fn clients_that_do_not_complete_the_handshake_are_disconnected() {
     let limits = HttpLimits { handshake_timeout: Duration::from_millis(100), ..HttpLimits::default() };
     let served = served_with(&directory, limits).await;
     let closed = async |start: &[u8]| {
+        let connecting = Instant::now();
         let mut stream = TcpStream::connect(&served.address).await.unwrap();
         stream.write_all(start).await.unwrap();
         let mut response = Vec::new();
         let _ = timeout(TIMEOUT, stream.read_to_end(&mut response)).await.expect("the connection closes");
         assert!(response.is_empty(), "{response:?}");
+        assert!(connecting.elapsed() >= limits.handshake_timeout);
     };
     tokio::join!(closed(b""), closed(&HANDSHAKE_START[..1]), closed(HANDSHAKE_START));
 }

@@ -299,6 +299,17 @@ mod tests {
     }
 
     #[test]
+    fn a_skipped_entry_is_reported_with_the_line_of_its_mistake() {
+        let (_, mistakes) = Tokens::parse_entries(&(entry("shop", "old", "") + &entry("a", "x", "scope = 1")));
+        assert!(format!("{:#}", mistakes[0]).contains(": line 10:"), "{:#}", mistakes[0]);
+    }
+
+    #[test]
+    fn a_permission_is_shown_as_in_the_tokens_file() {
+        assert_eq!(Permission::ALL.map(|permission| permission.to_string().parse()), Permission::ALL.map(Ok));
+    }
+
+    #[test]
     fn only_the_last_token_of_a_client_warns_of_its_end() {
         let ending = |secret, days| entry("shop", secret, &format!("expires = {}", date_in(days)));
         let warning = |text: String| Tokens::parse(&text).unwrap().expiry_warning();
