@@ -188,4 +188,15 @@ mod tests {
         let urls = ["http://h:1", "https://h:1", "ftp://h:1", "h:1"];
         assert_eq!(urls.map(|url| parse_url(url).is_ok()), [true, true, false, false]);
     }
+
+    #[test]
+    fn each_lookup_counts_once_under_its_use_of_the_cache() {
+        let mut counts = CacheCounts::default();
+        for (cache, times) in
+            [(Some(CacheUse::Hit), 1), (Some(CacheUse::Miss), 2), (Some(CacheUse::Bypass), 3), (None, 4)]
+        {
+            (0..times).for_each(|_| counts.count(cache));
+        }
+        assert_eq!(counts, CacheCounts { hit: 1, miss: 2, bypass: 3 });
+    }
 }

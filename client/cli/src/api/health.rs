@@ -196,4 +196,10 @@ mod tests {
             assert_eq!(reason(&failure).matches("not permitted").count(), mentions, "{failure:?}");
         }
     }
+
+    #[test]
+    fn a_process_that_times_out_may_still_run() {
+        assert!(matches!(absence(&Failure::Timeout, false), Some(Absence::Silent(_))));
+        assert!(matches!(absence(&Failure::Refused(String::new()), false), Some(Absence::Down(_))));
+    }
 }

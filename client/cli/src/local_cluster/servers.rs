@@ -247,6 +247,7 @@ mod tests {
         let directory = stage.cluster.directory.clone();
         let server = catalog(&stage, "", vec![listener("127.0.0.1", port)]);
         let own = Label { listeners: server.listeners.clone(), ..stage.label(Name::Catalog) };
+        assert_eq!(Label { binary_modified: own.binary_modified, ..server.label(&directory).unwrap() }, own);
         let at = |host| Label { listeners: vec![listener(host, port)], ..own.clone() };
         for (user, advice) in [
             (own.clone(), None),

@@ -9,6 +9,7 @@ use std::{
     process::{Output, Stdio},
 };
 
+use bazaar_runtime::security::auth::tokens::hash;
 use futures::future::join_all;
 use tempfile::TempDir;
 use tokio::{
@@ -150,6 +151,9 @@ async fn a_secure_cluster_keeps_its_ca_and_its_token_until_a_reset() {
     }
     let lasting = || ["ca.pem", "client.token", "tokens.toml"].map(|file| read(file).unwrap());
     let first = lasting();
+    let [_, token, entry] = first.each_ref().map(|bytes| text(bytes));
+    let scopes = r#"["trade", "manage", "admin"]"#;
+    assert_eq!(entry, format!("[[token]]\nname = \"local\"\nhash = \"{}\"\nscopes = {scopes}\n", hash(&token)));
     let certificate = read("catalog.pem");
 
     // A command for one process issues certificates only if one is missing.

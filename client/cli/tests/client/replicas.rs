@@ -2,7 +2,7 @@
 
 use bazaar_cli::{
     api::{
-        admin::Replica,
+        admin::{Replica, removed_stocks_at},
         catch_up,
         election::{self, FaultOutcome},
         health::{first_leader, overview, voters, wait_healthy},
@@ -165,4 +165,15 @@ async fn the_events_of_a_silent_or_foreign_replica_are_left_out() {
     servers[1].refuse(HEALTH, ErrorKind::Internal);
     servers[2].data(HEALTH, health(3, json!({"cluster_id": "c2"})));
     assert_eq!(Vec::from_iter(election::events(&replicas, &overview(&replicas).await).await.into_keys()), [1, 4]);
+}
+
+#[tokio::test]
+async fn each_page_of_the_removed_stocks_continues_after_the_one_before() {
+    let server = Canned::start().await;
+    let stocks = Vec::from_iter(server.fake.state().stocks.values().map(|stock| json!(stock)));
+    let pages = [json!({"data": stocks[..1], "next_after": "Boar"}), json!({"data": stocks[1..], "next_after": null})];
+    server.bodies("GET /stocks", pages);
+    assert_eq!(json!(removed_stocks_at(&Caller::default(), &server.fake.url()).await.unwrap()), json!(stocks));
+    let requests = server.requests("GET /stocks");
+    assert_eq!(Vec::from_iter(requests.iter().map(|it| it.line.contains("after=Boar"))), [false, true]);
 }

@@ -11,7 +11,7 @@ use futures::poll;
 use tempfile::TempDir;
 
 use super::Stage;
-use crate::local_cluster::{ClusterDirectory, Name, process::Label};
+use crate::local_cluster::{ClusterDirectory, Name, credentials::Credentials, process::Label};
 
 /// A data directory with these empty files.
 fn with_files(files: &[&str]) -> (TempDir, ClusterDirectory) {
@@ -217,4 +217,22 @@ async fn a_file_in_place_of_the_directory_is_no_cluster() {
     assert!(!directory.exists().unwrap());
     let error = directory.make_and_lock().await.unwrap_err().to_string();
     assert_eq!(error, format!("cannot create data directory {}", directory.path.display()));
+}
+
+#[test]
+fn a_secure_cluster_is_asked_with_its_own_token_and_only_over_tls() {
+    let (_root, directory) = with_files(&["cluster-credentials/client.token"]);
+    fs::write(directory.credentials().join("client.token"), "secret\n").unwrap();
+    let access = Credentials::of(&directory).unwrap().access().unwrap();
+    assert_eq!((access.token.as_deref(), access.token_over_http), (Some("secret"), false));
+}
+
+#[tokio::test]
+async fn a_secure_cluster_is_not_asked_without_its_certificates() {
+    let stage = Stage::new().await;
+    let credentials = stage.cluster.directory.credentials();
+    fs::create_dir(&credentials).unwrap();
+    fs::write(credentials.join("client.token"), "secret").unwrap();
+    let error = format!("{:#}", stage.cluster.connected().unwrap_err());
+    assert!(error.contains(credentials.to_str().unwrap()) && error.contains(".pem"), "{error}");
 }

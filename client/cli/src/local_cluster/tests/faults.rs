@@ -10,6 +10,7 @@ use futures::poll;
 
 use super::{DOWN, Reply, Stage, member};
 use crate::{
+    api::election::now,
     local_cluster::{
         Name::{self, Catalog, Replica},
         Target, Verb, command_line,
@@ -97,7 +98,10 @@ async fn a_replica_is_isolated_only_if_it_can_confirm_that() {
     assert_eq!(isolate(3).await.unwrap().message, "replica-3 is already isolated; nothing changed");
 
     stage.reply(2, [Ok(member(2)), Ok(member(2)), Ok(member(2)), Ok(isolated(2))]);
-    assert_eq!(isolate(2).await.unwrap().message, "isolated replica-2 from the other replicas");
+    let before = now();
+    let outcome = isolate(2).await.unwrap();
+    assert_eq!(outcome.message, "isolated replica-2 from the other replicas");
+    assert!((before..=now()).contains(&outcome.at));
     assert!(stage.cluster.overview().await.unwrap().health(2).unwrap().isolated, "it has not waited");
     assert_eq!(faults(&stage).await, ["replica-2 isolated"]);
 }

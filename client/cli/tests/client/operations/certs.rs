@@ -40,7 +40,8 @@ async fn an_expired_certificate_fails_the_list_but_not_a_rotation() {
     printed(
         &cluster.run("certs init").await,
         0,
-        "created a CA, and keys and certificates for frontend, catalog, replica-1",
+        "created a CA, and keys and certificates for frontend, catalog, replica-1, replica-2, replica-3, \
+         operator, monitor",
     );
     printed(&cluster.run("certs renew --days 1").await, 0, "replaced the keys and certificates of frontend, catalog");
     // A certificate with less than a day left has not expired.

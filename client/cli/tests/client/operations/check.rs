@@ -65,6 +65,8 @@ async fn a_catalog_that_catches_up_passes() {
     let stocks = json!(Vec::from_iter(cluster.fake.state().stocks.values()));
     cluster.catalog.reply("GET /stocks", [Ok(json!([])), Ok(json!([])), Ok(stocks)]);
     assert_eq!(failures(&cluster, "check").await, [""; 0]);
+    // A catalog without a lease would refuse a current read.
+    assert_eq!(cluster.catalog.requests("GET /stocks"), ["GET /stocks?consistency=stale"; 3]);
 }
 
 #[tokio::test]
@@ -203,4 +205,13 @@ async fn a_missing_permission_or_an_isolated_replica_is_not_reported_as_a_fault_
     ended(&cluster.run("check").await, 5, "not permitted");
     cluster.replica(3).amend("GET /health", json!({"isolated": true}));
     ended(&cluster.run("check").await, 3, "replica 3 is isolated; reconnect it with: ");
+}
+
+#[tokio::test]
+async fn the_check_reads_the_events_after_the_last_order_that_the_replicas_have_applied() {
+    let cluster = Scripted::start().await;
+    cluster.fake.state().late_events = 9;
+    cluster.fake.state().page_items_max = Some(3);
+    assert_eq!(failures(&cluster, "check").await, [""; 0]);
+    assert_eq!(cluster.frontend.requests("GET /events").len(), 4);
 }

@@ -1,6 +1,6 @@
 //! The answers on which the deploy and install scripts rely.
 
-use std::fs;
+use std::{fs, os::unix::fs::symlink};
 
 use bazaar_protocol::ErrorKind;
 use serde_json::json;
@@ -72,11 +72,15 @@ async fn a_bundle_replaces_only_an_earlier_one_of_the_same_host() {
         fs::copy(cluster.path("ours/host-1").join(file), cluster.path("later").join(file)).unwrap();
     }
     let revisions = fs::read_to_string(cluster.path("ours/host-1/revisions")).unwrap();
-    fs::write(cluster.path("later/revisions"), revisions + "later\n").unwrap();
+    fs::write(cluster.path("later/revisions"), format!("{revisions}later\n")).unwrap();
+    fs::create_dir(cluster.path("other")).unwrap();
+    symlink("../later/certs", cluster.path("other/certs")).unwrap();
+    fs::write(cluster.path("other/revisions"), revisions + "other\n").unwrap();
     for (bundle, installed, code, reason) in [
         ("ours/host-1", "missing", 0, ""),
         ("later", "ours/host-1", 0, ""),
         ("ours/host-1", "later", 1, "this copy could revive revoked tokens"),
+        ("other", "later", 1, "this copy could revive revoked tokens"),
         ("ours/host-1", "ours/host-2", 1, "belong to a different host or cluster"),
         ("ours/host-1", "theirs/host-1", 1, "belong to a different host or cluster"),
         ("ours/host-1", "ours/hosts", 1, "cannot read ours/hosts/certs"),
@@ -116,4 +120,13 @@ async fn a_check_of_the_configuration_includes_the_operator_s_file() {
     let cluster = Scripted::start().await;
     fs::write(cluster.path("operator.toml"), "tokens = 'secret'").unwrap();
     ended(&cluster.run("config check").await, 1, "operator.toml: ");
+}
+
+#[tokio::test]
+async fn only_a_command_that_sends_requests_needs_the_operator_s_credentials() {
+    let cluster = Scripted::start().await;
+    fs::write(cluster.path("operator.toml"), "tokens = 'secret'").unwrap();
+    ended(&cluster.run("deploy silent").await, 1, "operator.toml: ");
+    printed(&cluster.run("deploy firewall 2").await, 0, "tcp dport");
+    printed(&cluster.run("completions fish --output json").await, 0, r#""name": "fish""#);
 }

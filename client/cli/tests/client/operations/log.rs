@@ -161,3 +161,17 @@ async fn following_shows_only_committed_entries_and_moves_on_from_a_replica_that
     let asked = [first, second].map(|it| it.requests("GET /admin/log").join(" ").replace("GET /admin/log", ""));
     assert_eq!(asked, ["?after=9&limit=2", "?after=11&limit=3 ?after=12&limit=2"]);
 }
+
+#[tokio::test]
+async fn following_names_the_replica_in_json_the_state_in_csv_and_a_gap_of_one_entry() {
+    let cluster = with_nine_entries().await;
+    let follow = async |format| {
+        cluster.replica(1).reply("GET /admin/log", [page([8]), Err(ErrorKind::Forbidden)]);
+        let output = cluster.run(&format!("log --follow --after 6 --output {format}")).await;
+        ended(&output, 5, "skipping entries 7 to 7, which replica 1 has purged");
+        text(&output.stdout)
+    };
+    assert_eq!(follow("csv").await, "index,term,state,kind,content\n8,5,committed,blank,\n");
+    let line: Value = serde_json::from_str(&follow("json").await).unwrap();
+    assert_eq!([&line["replica"], &line["index"], &line["term"]], [1, 8, 5]);
+}

@@ -12,7 +12,7 @@ use super::{
     backup::{archive, manifest, save},
     scripted::{CLUSTER, OTHER_CLUSTER, Scripted, unpadded},
 };
-use crate::support::ended;
+use crate::{canned::Canned, support::ended};
 
 /// Writes a backup of [`OTHER_CLUSTER`] to the file `backup`, and returns its id.
 fn write_backup(cluster: &Scripted, cluster_version: u8) -> String {
@@ -90,6 +90,20 @@ async fn a_json_request_for_consent_includes_the_comparison() {
     }
     assert_eq!(output.status.code(), Some(5));
     cluster.assert_unchanged();
+}
+
+#[tokio::test]
+async fn the_time_of_the_last_order_is_asked_only_of_the_cluster_that_would_be_replaced() {
+    let cluster = Scripted::start().await;
+    write_backup(&cluster, 1);
+    let frontend = Canned::start().await;
+    let address = cluster.replica(1).address();
+    frontend
+        .data("GET /leader", json!({"leader": 1, "address": address, "term": 5, "ready": true, "cluster_id": CLUSTER}));
+    frontend.refuse("GET /orders", ErrorKind::WrongCluster);
+    let output = cluster.run(&format!("restore backup --url {}", frontend.fake.url())).await;
+    ended(&output, 5, &format!("replaces: cluster {CLUSTER}, 0 orders\n"));
+    assert_eq!(frontend.requests("GET /orders")[0].cluster.as_deref(), Some(CLUSTER));
 }
 
 #[tokio::test]

@@ -141,7 +141,7 @@ async fn a_probe_of_one_process_says_nothing_about_the_cluster() {
     cluster.frontend.set_down(true);
     for (line, explains) in [("ready", true), ("ready --live", false), (&format!("ready {url}"), false)] {
         let output = cluster.run(line).await;
-        ended(&output, 3, &format!("{url} is not "));
+        ended(&output, 3, &format!("{url} is not {}: ", if line.ends_with("--live") { "live" } else { "ready" }));
         assert_eq!(cluster.plain(&output.stderr).contains("\nstatus: Unavailable"), explains, "{line}");
     }
 }

@@ -1,11 +1,12 @@
 //! What `bazaar status` shows, and what it tells the operator to do.
 
-use std::fs;
+use std::{fs, time::SystemTime};
 
 use bazaar_protocol::{
     ErrorKind,
-    status::events::{EventDetails, RaftEvent},
+    status::events::{CaughtUp, EventDetails, RaftEvent},
 };
+use bazaar_shop::Timestamp;
 use serde_json::{Value, json};
 
 use super::scripted::{Scripted, members, printed, unpadded, with};
@@ -148,6 +149,29 @@ async fn a_stopped_process_is_named_with_the_way_to_start_it() {
 }
 
 #[tokio::test]
+async fn json_says_why_a_replica_is_missing_and_that_no_other_can_be_spared() {
+    let cluster = Scripted::start().await;
+    let (_reserved, closed) = closed_port().await;
+    cluster.edit_config(&cluster.replica(3).address(), &closed.to_string());
+    cluster.replica(1).amend("GET /health", json!({"last_log_index": 9, "applied": 7}));
+    cluster.replica(2).amend("GET /health", json!({"applied": null}));
+    let found = report(&cluster, "status").await;
+    assert_eq!(
+        ["unreachable", "can_restart", "lag_entries"].map(|field| column(&found["replicas"], field)),
+        [json!([null, null, "refused"]), json!([false, false, true]), json!([2, 9, null])]
+    );
+    assert_eq!(found["findings"], json!([{"what": "replica 3 is down (refused)", "suspects": [{"replica": 3}]}]));
+}
+
+#[tokio::test]
+async fn a_frontend_gets_one_row_under_two_spellings_of_its_address() {
+    let cluster = Scripted::start().await;
+    let address = cluster.frontend.address();
+    let found = report(&cluster, &format!("status --frontend http://{}", address.replace("127.0.0.1", "127.1"))).await;
+    assert_eq!(column(&found["frontends"], "url"), json!(["http://<frontend>"]));
+}
+
+#[tokio::test]
 async fn each_host_of_a_setup_must_have_a_frontend() {
     for file in ["listen.environment", "operator.toml"] {
         let cluster = Scripted::start().await;
@@ -171,7 +195,9 @@ async fn if_the_leader_denies_access_the_known_frontends_are_asked_whether_trade
     cluster.replicas.iter().for_each(|it| it.amend("GET /health", links.clone()));
     let asked = || [&cluster.frontend, &other].map(|it| it.requests("GET /readyz").len());
     cluster.replica(3).reply("GET /health", [Err(ErrorKind::Forbidden)]);
-    assert_eq!(report(&cluster, "status").await["silent"], json!([]));
+    let found = report(&cluster, "status").await;
+    assert_eq!(found["silent"], json!([]));
+    assert_eq!(column(&found["frontends"], "url"), json!(["http://<frontend>", format!("http://{}", other.address())]));
     assert_eq!(asked(), [1, 0]);
     cluster.replica(1).reply("GET /health", [Err(ErrorKind::Forbidden)]);
     cluster.frontend.reply("GET /readyz", [Err(ErrorKind::NoLeader)]);
@@ -241,6 +267,47 @@ async fn the_history_says_whose_records_are_missing() {
     assert_eq!(column(&report["recoveries"], "what"), json!(["replica 2 lost quorum"]));
     let text = cluster.plain(&cluster.run("status --history").await.stdout);
     assert!(text.starts_with("the records begin at 1970-01-01 00:00:05 UTC") && !text.contains("are shown"), "{text}");
+}
+
+#[tokio::test]
+async fn the_history_has_the_time_the_duration_and_the_steps_of_each_entry() {
+    let cluster = Scripted::start().await;
+    // The seconds count from 2027-01-15 08:00:00 UTC.
+    let event = |second: u64, term, details| RaftEvent::new(1_800_000_000_000 + second * 1_000, term, details);
+    let result = CaughtUp { leader: 1, by_snapshot: true, entries: 0, index: 9, took_ms: 2_000 };
+    let second = [event(5, 3, EventDetails::QuorumLost), event(8, 3, EventDetails::QuorumBack)];
+    let third = [event(20, 4, EventDetails::Resumed), event(22, 4, EventDetails::CaughtUp { result })];
+    cluster.replica(2).reply("GET /admin/events", [Ok(json!(second))]);
+    cluster.replica(3).reply("GET /admin/events", [Ok(json!(third))]);
+    let before = Timestamp::of(SystemTime::now());
+    let found = report(&cluster, "status --history").await;
+    let now: Timestamp = serde_json::from_value(found["now"].clone()).unwrap();
+    assert!((before..=Timestamp::of(SystemTime::now())).contains(&now), "{now}");
+    let lost = json!({
+        "time": "2027-01-15T08:00:05.000Z", "term": 3, "kind": "lost_quorum", "intent": "unknown", "replicas": [2],
+        "what": "replica 2 lost quorum", "detail": "without a majority for 3.0 s", "duration_ms": 3_000, "steps": [],
+    });
+    let resumed = json!({
+        "time": "2027-01-15T08:00:20.000Z", "term": 4, "kind": "return", "intent": "unknown", "replicas": [3],
+        "what": "replica 3 was resumed after a pause", "detail": "", "duration_ms": null,
+        "steps": [
+            {"time": "2027-01-15T08:00:20.000Z", "what": "replica 3 was resumed"},
+            {"time": "2027-01-15T08:00:22.000Z", "what": "replica 3 caught up in 2.0 s by snapshot"},
+        ],
+    });
+    let expected = json!({
+        "recoveries": [lost, resumed], "complete_since": "2027-01-15T08:00:20.000Z", "unread": [1], "now": now,
+        "state": "healthy", "summary": "Healthy: replica 1 leads term 5; can lose 1 more replica",
+    });
+    assert_eq!(found, expected);
+
+    let text = cluster.plain(&cluster.run("status --history").await.stdout).replace('\n', " ");
+    for part in [
+        "replica 3 has no records before 2027-01-15 08:00:20 UTC; cannot read the records of replica 1 ",
+        "after a pause 08:00:20.000 replica 3 was resumed 08:00:22.000 replica 3 caught up",
+    ] {
+        assert!(text.contains(part), "{text}");
+    }
 }
 
 #[tokio::test]

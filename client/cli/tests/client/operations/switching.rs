@@ -138,12 +138,16 @@ async fn only_a_recovery_straight_from_a_pipe_must_not_replace_its_working_clust
     const OVERTAKEN: &str = "the cluster has a quorum, or more orders than were recovered, so nothing was restored";
     const NO_CONSENT: &str = "the replicas have data; to agree";
     let cluster = Scripted::start().await;
-    for (origin, is_piped_recovery, file, reason) in [
-        (CLUSTER, true, "-", OVERTAKEN),
-        (CLUSTER, true, "backup", NO_CONSENT),
-        (CLUSTER, false, "-", NO_CONSENT),
-        (OTHER_CLUSTER, true, "-", NO_CONSENT),
+    let without_quorum = |orders| json!({"voters": [], "orders": orders});
+    for (origin, is_piped_recovery, file, health, reason) in [
+        (CLUSTER, true, "-", json!({}), OVERTAKEN),
+        (CLUSTER, true, "backup", json!({}), NO_CONSENT),
+        (CLUSTER, false, "-", json!({}), NO_CONSENT),
+        (OTHER_CLUSTER, true, "-", json!({}), NO_CONSENT),
+        (CLUSTER, true, "-", without_quorum(manifest().orders), NO_CONSENT),
+        (CLUSTER, true, "-", without_quorum(manifest().orders + 1), OVERTAKEN),
     ] {
+        cluster.replicas.iter().for_each(|it| it.amend("GET /health", health.clone()));
         let manifest = Manifest { cluster_id: origin.parse().unwrap(), is_piped_recovery, ..manifest() };
         let bytes = archive(manifest, &vec![7; LARGE_BYTES]);
         save(&cluster, &bytes);

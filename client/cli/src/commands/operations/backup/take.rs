@@ -358,6 +358,19 @@ mod tests {
         assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0);
     }
 
+    #[test]
+    fn a_backup_is_not_written_to_a_disk_without_room_for_it() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut manifest = Reader::open(&archive()[..]).unwrap().manifest().clone();
+        manifest.files[0].bytes = 1 << 58;
+        let source = tempfile::tempdir().unwrap();
+        fs::write(source.path().join(&manifest.files[0].name), "").unwrap();
+        let huge = Archive::new(&manifest, SnapshotDir { path: source.path().to_owned() }).unwrap();
+        let error = DraftFile::begin(&directory.path().join("backup")).unwrap().fill(huge).unwrap_err().to_string();
+        assert!(error.ends_with("; delete old backups, or choose another disk"), "{error}");
+        assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0);
+    }
+
     fn health(id: ReplicaId, role: Role, ready: bool, applied: u64) -> Health {
         Health {
             leader: Some(3),

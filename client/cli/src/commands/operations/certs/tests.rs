@@ -53,6 +53,9 @@ fn keys_are_private_and_nothing_is_overwritten() {
     for name in ["ca.key", "frontend.key", "catalog.key", "replica-1.key", "operator.key", "monitor.key"] {
         assert_eq!(mode(name), 0o600, "{name}");
     }
+    // The services run as another user. A plain directory shows what the umask permits.
+    std::fs::create_dir(certs.join("plain")).unwrap();
+    assert_eq!([mode(""), mode("ca.pem"), mode("catalog.pem")], [0o755, 0o644, 0o644].map(|it| it & mode("plain")));
     let before = std::fs::read(certs.join("replica-1.key")).unwrap();
     let refused = format!("{:#}", initialised(dir.path()).unwrap_err());
     assert!(refused.contains("already has a CA"), "{refused}");
@@ -123,6 +126,9 @@ fn new_certificates_can_be_loaded_and_show_when_they_expire() {
     let days = |name: &str| shown.certificates.iter().find(|row| row.file == name).unwrap().days_left;
     assert_eq!((days("operator.pem"), days("ca.pem")), (89, 3_649), "the last day has begun");
     assert!(shown.has_ca_key);
+    let pem = pem::parse(std::fs::read(certs.join(&shown.certificates[0].file)).unwrap()).unwrap();
+    let not_after = x509_parser::parse_x509_certificate(pem.contents()).unwrap().1.validity().not_after;
+    assert_eq!(shown.certificates[0].not_after_unix_s, not_after.timestamp() as u64);
     let file = |name: &str| certs.join(name).to_string_lossy().into_owned();
     let pair = |certificate, key| Some((file(certificate), file(key)));
     Connector::load(file("ca.pem"), pair("operator.pem", "operator.key")).unwrap();
@@ -257,6 +263,10 @@ fn a_local_cluster_gets_what_it_lacks_from_the_same_ca() {
     let path = |name| dir.path().join(name);
     provide(&config, dir.path()).unwrap();
     assert!(!is_provided(&ClusterConfig::parse(&CONFIG.replace("10.0.0.1", "10.0.0.2")).unwrap(), dir.path()));
+    let names = issue::names_of_file(&path("replica-1.pem")).unwrap();
+    assert!(["localhost", "127.0.0.1", "::1"].iter().all(|host| names.contains(*host)), "{names:?}");
+    let shown = show::read(dir.path(), std::time::SystemTime::now()).unwrap();
+    assert_eq!(shown.certificates.last().unwrap().days_left, 364, "a year, whose first day has begun");
     let ca = std::fs::read(path(CA)).unwrap();
     for name in ["catalog.key", "monitor.pem"] {
         std::fs::remove_file(path(name)).unwrap();

@@ -121,6 +121,8 @@ impl DirectoryMove {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt as _;
+
     use super::*;
 
     #[test]
@@ -135,6 +137,7 @@ mod tests {
         let first = moved("replica-3").unwrap();
         assert!(first.ends_with("disk/3.replaced-1") && first.join("old").exists());
         assert_eq!(fs::read_dir(path("replica-3")).unwrap().count(), 0);
+        assert_eq!(path("replica-3").metadata().unwrap().permissions().mode() & 0o077, 0);
         assert!(moved("replica-3").unwrap().ends_with("disk/3.replaced-2"));
         assert_eq!(moved("lost"), None);
     }

@@ -183,6 +183,7 @@ mod tests {
             [(1, 101), (2, 102), (3, 103)]
         );
         assert_eq!(plan.members[1].peers, "o2:2");
+        assert_eq!([&plan.members[1].service, &plan.members[1].admin], ["o2:1", "o2:3"]);
     }
 
     #[test]

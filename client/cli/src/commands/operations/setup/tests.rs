@@ -59,6 +59,16 @@ fn each_secret_is_private_and_in_one_bundle() {
     let hosts = |file| Vec::from_iter(names_of_file(&dir.path().join(file)).unwrap());
     assert_eq!(hosts("host-1/certs/replica-1.pem"), ["10.0.0.1", "a.example", "replica-1.bazaar.internal"]);
     assert_eq!(hosts("host-2/certs/replica-2.pem"), ["fd00::2", "replica-2.bazaar.internal"]);
+    for (bundle, name) in
+        [("host-1", "catalog"), ("host-2", "frontend"), ("operator", "operator"), ("monitor", "monitor")]
+    {
+        let file = dir.path().join(format!("{bundle}/certs/{name}.pem"));
+        assert!(names_of_file(&file).unwrap().contains(&format!("{name}.bazaar.internal")), "{name}");
+        let pem = pem::parse(fs::read(file).unwrap()).unwrap();
+        let (_, parsed) = x509_parser::parse_x509_certificate(pem.contents()).unwrap();
+        assert_eq!((parsed.validity().not_after - parsed.validity().not_before).unwrap().whole_days(), 365, "{name}");
+    }
+    assert!(read(&dir, "host-1/tokens.toml").ends_with("scopes = [\"admin\", \"trade\"]\n"));
 }
 
 #[test]
@@ -176,6 +186,10 @@ fn each_bundle_says_where_its_host_listens_and_what_it_runs() {
     assert!(names_of_file(&dir.path().join("host-2/certs/frontend.pem")).unwrap().contains("shop.example"));
     assert_eq!(read(&dir, "monitor/certs/ca.pem"), read(&dir, "operator/certs/ca.pem"));
     assert_ne!(dir.path().join(DEPLOY).metadata().unwrap().permissions().mode() & 0o100, 0);
+    // A plain directory shows what the umask permits.
+    fs::create_dir(dir.path().join("plain")).unwrap();
+    let mode = |name| dir.path().join(name).metadata().unwrap().permissions().mode() & 0o777;
+    assert_eq!(mode("host-1/install"), 0o755 & mode("plain"));
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! `bazaar cluster start`, and `bazaar cluster restart` for all processes.
 
-use std::fs;
+use std::{fs, os::unix::fs::PermissionsExt};
 
 use bazaar_protocol::ErrorKind;
 use bazaar_runtime::security::tls::http_client;
@@ -190,5 +190,8 @@ async fn a_restart_replaces_every_process_and_appends_to_its_log() {
         until(|| log().contains("--config")).await;
         assert_eq!(log(), expected);
     }
+    assert_eq!(local.data.join("log/replica-2.log").metadata().unwrap().permissions().mode() & 0o077, 0);
+    let report: Value = serde_json::from_slice(&local.run("cluster restart --output json").await.stdout).unwrap();
+    assert_eq!(report["started"], json!(ALL));
     printed(&local.run("cluster stop").await, 0, "stopped\n");
 }

@@ -2,10 +2,11 @@
 
 use std::{fs, process::Stdio, time::SystemTime};
 
+use bazaar_cli::api::election::now;
 use bazaar_protocol::{
     ErrorKind,
     api::{Health, Role},
-    status::events::{CaughtUp, EventDetails},
+    status::events::{CaughtUp, EventDetails, RaftEvent},
 };
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
@@ -14,7 +15,7 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use super::{ALL, Local};
 use crate::{
     operations::scripted::{CLUSTER, members, printed},
-    support::{ended, in_time, text},
+    support::{closed_port, ended, in_time, text},
 };
 
 /// Gives replica 2 some data, and lets the leader agree that it stops.
@@ -109,6 +110,7 @@ async fn a_replacement_ends_if_its_replica_exits_and_continues_once_that_is_empt
     says("error: replica-2 did not start").await;
     assert_eq!(in_time(replacing.wait()).await.unwrap().code(), Some(1));
     assert_eq!(changes(&local), ["check_stop"]);
+    assert_eq!(local.scripted.replica(1).posted("/admin/members")[0]["id"], 2);
 
     local.start(local.label("replica-2")).await;
     local.scripted.wipe(2);
@@ -166,11 +168,69 @@ async fn healing_lists_the_catch_ups_of_all_replicas_in_the_order_of_time() {
         let events = [EventDetails::Healed, EventDetails::CaughtUp { result }].map(event);
         replica.reply("GET /admin/events", [Ok(json!(events))]);
     }
+    let before = now();
     let output = local.run("cluster heal").await;
     printed(&output, 0, "reconnected replica-2\nreconnected replica-3\n");
     let stdout = text(&output.stdout);
     let [second, third] = [2, 3].map(|id| stdout.find(&format!("replica {id} was already up to date")));
     assert!(third.is_some() && third < second, "{stdout}");
+    let last_ms = stdout.lines().last().unwrap().split_whitespace().next().unwrap().parse().unwrap();
+    assert_counts_from_the_command(last_ms, later + 10, before);
+}
+
+#[tokio::test]
+#[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "reads the environment of a shell")]
+async fn a_fault_lists_the_steps_of_the_election_that_follows_it() {
+    let local = Local::with(&["replica-2", "catalog"]).await;
+    let before = now();
+    let later = before as u64 + 3_600_000;
+    let elected = [(1, 3), (2, 4), (later, 5)].map(|(at, term)| RaftEvent::new(at, term, EventDetails::Elected));
+    let events = [&elected[..], &[RaftEvent::new(later + 40, 5, EventDetails::Ready)]].concat();
+    local.scripted.replica(1).reply("GET /admin/events", [Ok(json!(events))]);
+    let output = local.run("cluster kill 2 --output json").await;
+    let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+    let [elected, ready] = &report["steps"].as_array().unwrap()[..] else { panic!("{report}") };
+    assert_eq!(elected["what"], "replica 1 was elected, and leads term 5");
+    assert_counts_from_the_command(ready["after_ms"].as_u64().unwrap(), later + 40, before);
+}
+
+/// Asserts that a step at the time `at` is `after_ms` after some moment of a command that was started after `before`.
+#[track_caller]
+fn assert_counts_from_the_command(after_ms: u64, at: u64, before: f64) {
+    let origin = at as f64 - after_ms as f64;
+    assert!((before.floor()..=now().ceil()).contains(&origin), "{after_ms} ms");
+}
+
+#[tokio::test]
+#[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "reads the environment of a shell")]
+async fn the_status_has_each_pid_and_says_which_process_is_paused_or_was_started_by_hand() {
+    let local = Local::with(&ALL[..4]).await;
+    local.scripted.replica(1).reply("GET /admin/events", [Ok(json!([]))]);
+    printed(&local.run("cluster pause 2").await, 0, "paused replica-2");
+    // The frontend's port belongs to the process of this test.
+    let pids = Vec::from_iter(local.children.iter().map(|child| child.id().unwrap()).chain([std::process::id()]));
+    let process =
+        |(name, pid)| json!({"name": name, "pid": pid, "paused": name == "replica-2", "by_hand": name == "frontend"});
+    let output = local.run("cluster status --output json").await;
+    let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+    assert_eq!(report["processes"], Value::from_iter(ALL.into_iter().zip(&pids).map(process)));
+    assert_eq!(report["cluster"]["silent"], json!(["replica-2"]));
+
+    let table = local.scripted.plain(&local.run("cluster status").await.stdout);
+    let start =
+        format!("PROCESS STATE TERM COMMIT ORDERS ADDRESS PID\nreplica-1 leader 5 0 0 <replica-1> {}\n", pids[0]);
+    assert!(table.starts_with(&start) && table.contains(&format!("<frontend> {} (by hand)\n", pids[4])), "{table}");
+}
+
+#[tokio::test]
+#[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "reads the environment of a shell")]
+async fn the_status_misses_its_own_frontend_even_if_the_replicas_know_another() {
+    let local = Local::with(&ALL[..4]).await;
+    let (_reserved, closed) = closed_port().await;
+    local.listens("frontend", &format!("public {closed}\nadmin {}", local.config.frontend.admin));
+    let link = json!({"address": local.scripted.fake.address, "state": "up", "known_ms": 9_000});
+    local.scripted.replicas.iter().for_each(|it| it.amend("GET /health", json!({"frontends": [link]})));
+    printed(&local.run("cluster status").await, 0, "start frontend with: ");
 }
 
 #[tokio::test]

@@ -414,11 +414,17 @@ mod tests {
         );
         assert_eq!(first.members.iter().map(|it| it.incarnation).collect::<Vec<_>>(), [11, u64::MAX >> 16, 13]);
         assert_eq!(first.last_basket, NOW_MS * 1_000);
+        let third = &first.members[2];
+        assert_eq!([&third.service, &third.peers, &third.admin], ["o3:1", "o3:2", "o3:3"]);
+        let implausible = new_plan(&replicas(), &[], ("b", &ClusterId::restored(PLAUSIBLE_MS_MAX, 0)), NOW_MS, 0);
+        assert_eq!(implausible.last_basket, first.last_basket);
         let forged = new_plan(&replicas(), &[], ("b", &"restored-fffffffffff00000".parse().unwrap()), NOW_MS, 0);
         assert_eq!(forged.last_basket, first.last_basket);
         assert!(forged.members.iter().all(|it| it.incarnation != 0));
         let later = new_plan(&replicas(), &[], ("b", &first.cluster_id), NOW_MS + 1, 0);
         assert_eq!(later.cluster_id.restored_at_ms(), Some(NOW_MS + 1), "a correct clock is followed");
+        let behind = new_plan(&replicas(), &[], ("b", &first.cluster_id), 0, 0);
+        assert_eq!(behind.cluster_id.restored_at_ms(), Some(NOW_MS + BEHIND_CLOCK_STEP.as_millis() as u64));
         let id = &first.cluster_id;
         let expecting = Seen { expected_cluster: Some(id.parse().unwrap()), ..empty(1) };
         for (seen, origin) in [(member(1, id), "old"), (expecting, "old"), (empty(1), id)] {
