@@ -73,6 +73,7 @@ mod tests {
         let origin = Instant::now();
         let at = |second| origin + Duration::from_secs(second);
         let mut outage = Outage::default();
+        assert!(!outage.should_announce(at(0), at(1) - Duration::from_millis(1)));
         assert_eq!([0, 1, 4].map(|now| outage.should_announce(at(0), at(now))), [false, true, false]);
         outage.end(at(5));
         assert_eq!([5, 7].map(|now| outage.should_announce(at(0), at(now))), [false, true]);

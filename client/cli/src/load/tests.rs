@@ -14,7 +14,7 @@ use tokio::net::TcpListener;
 use super::*;
 use crate::{
     api::{OUTAGE_TIMEOUT, access::Access},
-    output::terminal::Format,
+    output::terminal::{Format, progress_bar},
 };
 
 /// The response to a trade.
@@ -109,10 +109,14 @@ async fn a_load_that_has_given_up_waits_for_no_response_and_asks_nothing_more() 
 
 #[tokio::test]
 async fn a_load_reports_its_progress_its_orders_and_when_they_were_acknowledged() {
-    let progress = ProgressBar::hidden();
+    let created = Instant::now();
+    let progress = progress_bar(Format::Json, 5);
     let plan = Plan { clients: 2, lookups: Some(5), progress: Some(progress.clone()), ..Plan::default() };
     let (mut load, _) = start(&[Accepts, Accepts, Accepts, Fails(ErrorKind::QuantityLimit)], plan).await;
+    let started = Instant::now();
     let began = load.now_ms();
+    // Replicas stamp their events with the wall clock. The margin allows for its adjustments.
+    assert!((began - crate::api::election::now()).abs() < 86_400_000.0, "{began}");
     load.wait_for_trades(3).await.unwrap();
     assert_eq!(load.shared.report.lock().accepted, 3);
     let report = load.join().await.unwrap();
@@ -121,7 +125,11 @@ async fn a_load_reports_its_progress_its_orders_and_when_they_were_acknowledged(
     assert_eq!(numbers, [1, 2, 3]);
     let times = [&[began][..], &report.accepted_at, &[load.now_ms()]].concat();
     assert!(times.len() == 5 && times.is_sorted(), "{times:?}");
+    assert!(times[4] - began <= started.elapsed().as_secs_f64() * 1_000.0 + 1.0, "the clock runs fast");
     assert_eq!([report.lookup.count, report.trade.count, report.rejected], [5, 5, 2]);
     assert!(report.elapsed_s > report.trading_s, "{report:?}");
+    assert!(report.elapsed_s <= created.elapsed().as_secs_f64(), "{report:?}");
+    assert!(load.shared.outages.lock().keys().eq(&Request::ALL), "each kind of request has its own outages");
+    assert_eq!(progress.length(), Some(5));
     assert_eq!((progress.position(), progress.is_finished()), (5, true));
 }

@@ -255,6 +255,7 @@ mod tests {
     fn axes_have_round_labels_and_include_the_largest_value() {
         assert_eq!(labels(&Axis::linear("", 10.0)), ["0", "2", "4", "6", "8", "10"]);
         assert_eq!(labels(&Axis::linear("", 83_864.4)), ["0", "20000", "40000", "60000", "80000", "100000"]);
+        assert_eq!(labels(&Axis::linear("", 40.0)), ["0", "10", "20", "30", "40"]);
         assert_eq!(labels(&Axis::linear("", 0.7)), ["0.0", "0.2", "0.4", "0.6", "0.8"]);
         assert_eq!(labels(&Axis::linear("", 0.0)), labels(&Axis::linear("", 1.0)));
         assert_eq!(labels(&Axis::linear("", f64::NAN)), labels(&Axis::linear("", 1.0)));
@@ -270,6 +271,39 @@ mod tests {
         for label in ["Mean", "p50", "seconds", "<ms> & more"] {
             assert!(named(&document, "text").iter().any(|node| node.text() == Some(label)), "{label}");
         }
+    }
+
+    /// These attributes of each element with this name, separated by spaces.
+    fn attributes(document: &Document, name: &'static str, wanted: &[&str]) -> Vec<String> {
+        let values = |node: &Node| Vec::from_iter(wanted.iter().filter_map(|name| node.attribute(*name))).join(" ");
+        named(document, name).iter().map(values).filter(|values| !values.is_empty()).collect()
+    }
+
+    #[test]
+    fn stacked_charts_and_their_legends_fit_the_page() {
+        let lines = ["on", "off"].map(|name| Series { name, points: Vec::new() });
+        let chart = Chart::new("Mean".into(), "x", "y", lines.into());
+        let text = svg_file("two", &[chart.clone(), chart]);
+        let document = Document::parse(&text).unwrap();
+        assert_eq!(attributes(&document, "svg", &["viewBox", "width", "height"]), ["0 0 720 599.5 720 599.5"]);
+        let shifts = ["translate(0 0)", "translate(0 34)", "translate(0 294)", "translate(0 34)"];
+        assert_eq!(attributes(&document, "g", &["transform"]), shifts);
+        // The title, and then each name after a sample of its line.
+        assert_eq!(attributes(&document, "text", &["x", "y"])[..3], ["72 22", "526 22", "622 22"]);
+        assert_eq!(attributes(&document, "polyline", &["points"])[..2], ["496,18 520,18", "592,18 616,18"]);
+    }
+
+    #[test]
+    fn the_grid_and_a_period_end_where_the_axes_do() {
+        let mut chart = Chart::new("Mean".into(), "x", "y", vec![Series { name: "p50", points: vec![(10.0, 50.0)] }]);
+        chart.periods.push(Period { label: "outage".into(), from: 5.0, to: 12.0 });
+        let text = svg_file("one", &[chart]);
+        let document = Document::parse(&text).unwrap();
+        assert_eq!(attributes(&document, "circle", &["cx", "cy"]), ["688 12"]);
+        let lines = attributes(&document, "line", &["x1", "y1", "x2", "y2"]);
+        // The lowest and the highest grid line, and the last tick of the x axis.
+        assert_eq!([&lines[0], &lines[5], &lines[11]], ["72 214 688 214", "72 12 688 12", "688 214 688 219"]);
+        assert_eq!(attributes(&document, "rect", &["x", "y", "width", "height"])[1], "380 12 308 202");
     }
 
     #[test]

@@ -26,12 +26,14 @@ async fn a_basket_command_sends_only_what_the_user_has_given() {
     assert_eq!(server.printed("basket show 5").await, format!("{shown}\n"));
     let lines = json!([{"name": "lamp", "type": "buy", "quantity": 3}]);
     let priced = json!([{"name": "lamp", "type": "buy", "quantity": 3, "price": 2.25, "limit_price": 4.5}]);
+    let two = json!([lines[0], {"name": "mug", "type": "sell", "quantity": 2}]);
     for (line, path, body) in [
         (
             "new buy lamp 3=2.25@4.50 --hold-seconds 60 --account ann --reference r",
             "",
             json!({"lines": priced, "hold_seconds": 60, "account": "ann", "reference": "r"}),
         ),
+        ("new buy lamp 3 sell mug 2", "", json!({"lines": two})),
         ("change 5 --hold-seconds 60", "/5/change", json!({"hold_seconds": 60})),
         ("change 5 buy lamp 3", "/5/change", json!({"lines": lines})),
         ("change 5 --file -", "/5/change", json!({"lines": lines})),
@@ -40,7 +42,8 @@ async fn a_basket_command_sends_only_what_the_user_has_given() {
         server.data(&format!("POST /baskets{path}"), hold());
         let output = server.run_with(&format!("basket {line} --key k"), "buy lamp 3").await;
         assert_eq!(text(&output.stdout), format!("{shown}, key k\n"), "{output:?}");
-        assert_eq!(server.change().body, body);
+        let change = server.change();
+        assert_eq!((change.body, change.key.as_deref()), (body, Some("k")));
     }
     server.data("POST /baskets/5/cancel", with(hold(), json!({"state": "cancelled"})));
     let again = server.printed("basket cancel 5 --key again").await;
@@ -67,6 +70,17 @@ async fn a_return_restocks_everything_unless_the_user_says_otherwise() {
     ] {
         assert_eq!(server.printed(line).await, printed + "\n");
         assert_eq!(server.change().body, body);
+    }
+}
+
+#[tokio::test]
+async fn a_return_is_sent_with_the_key_of_the_user() {
+    let server = Canned::start().await;
+    server.data("POST /baskets/5/returns", json!({"orders": [8], "total": -7.5}));
+    server.data("POST /orders/7/returns", order(8, json!({"type": "sell", "returns": 7})));
+    for line in ["return 7", "basket return 5"] {
+        server.printed(&format!("{line} --key refund-1")).await;
+        assert_eq!(server.change().key.as_deref(), Some("refund-1"), "{line}");
     }
 }
 

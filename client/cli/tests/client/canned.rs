@@ -34,6 +34,7 @@ pub(crate) struct Request {
     pub(crate) line: String,
     /// The cluster to which the request is pinned.
     pub(crate) cluster: Option<String>,
+    pub(crate) key: Option<String>,
     pub(crate) body: Value,
 }
 
@@ -121,7 +122,9 @@ async fn respond(
     let header = |name: &str| headers.get(name).map(|value| value.to_str().unwrap().to_owned());
     let body = serde_json::from_slice(&body).unwrap_or_default();
     let mut script = script.lock();
-    script.requests.push(Request { line: format!("{method} {uri}"), cluster: header("x-cluster-id"), body });
+    let key = header("idempotency-key");
+    let replayed = key.as_ref().is_some_and(|key| key.starts_with("again")).to_string();
+    script.requests.push(Request { line: format!("{method} {uri}"), cluster: header("x-cluster-id"), key, body });
     let bodies = script.bodies.get_mut(&format!("{method} {}", uri.path()));
     let body = bodies.and_then(|bodies| if bodies.len() > 1 { bodies.pop_front() } else { bodies.front().cloned() });
     let body = body.unwrap_or_else(|| refusal(ErrorKind::NotFound));
@@ -129,7 +132,6 @@ async fn respond(
         return ([("content-type", "text/event-stream")], events).into_response();
     }
     let status = StatusCode::from_u16(body["error"]["code"].as_u64().unwrap_or(200) as u16).unwrap();
-    let replayed = header("idempotency-key").is_some_and(|key| key.starts_with("again")).to_string();
     (status, [("x-cluster-id", "c1"), ("idempotency-replayed", replayed.as_str())], Json(body)).into_response()
 }
 

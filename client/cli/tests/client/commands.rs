@@ -1,6 +1,7 @@
 //! The commands and their output.
 
 use std::{
+    collections::BTreeSet,
     fs,
     process::{Output, Stdio},
     sync::Arc,
@@ -31,6 +32,7 @@ async fn a_workload_finds_every_order_again() {
     assert!(report["accepted"].as_u64() > Some(100) && report["trade"]["p99_ms"].is_f64(), "{report}");
     assert_eq!(report["order_read"]["count"], report["accepted"]);
     assert_eq!(report["cache"]["hit"], 201);
+    assert_eq!(report["requests"], 201);
 }
 
 #[tokio::test]
@@ -269,6 +271,10 @@ async fn bench_counts_every_accepted_trade() {
     let counted = report["operations"].as_u64().unwrap();
     let taken = fake.state().orders.len() as u64;
     assert!(counted > 0 && counted == taken, "counted {counted}, taken {taken}");
+    assert_eq!((&report["kind"], &report["connections"]), (&"trade".into(), &4.into()));
+    // The measurement takes at least its two seconds.
+    let rate = report["rate_per_s"].as_f64().unwrap();
+    assert!(rate > 0.0 && rate <= counted as f64 / 2.0, "{report}");
 }
 
 #[tokio::test]
@@ -276,10 +282,16 @@ async fn a_sweep_measures_every_probability_and_writes_json_and_charts() {
     let fake = Fake::start().await;
     let directory = tempfile::tempdir().unwrap();
     let flags =
-        ["sweep", "--clients", "2", "--requests", "100", "--repeats", "2", "--probs", "50,0,50", "--output", "json"];
-    let output = bazaar(&fake, &[&flags[..], &["--out", directory.path().to_str().unwrap()]].concat()).await;
+        ["sweep", "--clients", "3", "--requests", "100", "--repeats", "2", "--probs", "50,0,50", "--output", "json"];
+    let more = ["--seed", "7", "--out", directory.path().to_str().unwrap()];
+    let output = bazaar(&fake, &[&flags[..], &more].concat()).await;
     assert!(output.status.success(), "{}", text(&output.stderr));
     let report: SweepReport = serde_json::from_slice(&output.stdout).unwrap();
+    assert_eq!([report.clients, report.requests, report.repeats, report.seed], [3, 100, 2, 7]);
+    assert_eq!(report.processors, std::thread::available_parallelism().unwrap().get());
+    // The keys of one client differ only in their last part. The warm-up trades, and so do both repeats at 50 %.
+    let traders = BTreeSet::from_iter(fake.state().keys.iter().map(|key| key.rsplit_once('-').unwrap().0.to_owned()));
+    assert_eq!(traders.len(), 3 * 3);
     let counts = |at: usize| report.points[at].latencies.iter().map(|(request, figures)| (*request, figures.count));
     assert_eq!(report.points.iter().map(|point| point.probability_percent).collect::<Vec<_>>(), [0, 50]);
     assert_eq!(counts(0).collect::<Vec<_>>(), [(Request::Lookup, 200)]);

@@ -58,6 +58,9 @@ async fn a_change_sends_its_values_and_says_what_it_did() {
             }),
             "added lamp: 3 at 2.50",
         ),
+        ("reprice lamp 2.5", json!({"action": "reprice", "price": 2.5}), "repriced lamp to 2.50"),
+        ("restock lamp 4", json!({"action": "restock", "quantity": 4}), "restocked lamp with 4"),
+        ("set lamp --on-hand 8", json!({"action": "set", "on_hand": 8}), "updated lamp to version 6"),
         ("close lamp --reference r", json!({"action": "set", "open": false, "reference": "r"}), "closed lamp"),
         (
             "open lamp --key again",
@@ -74,6 +77,12 @@ async fn a_change_sends_its_values_and_says_what_it_did() {
     let change = server.change();
     assert_eq!(parsed(&change.body), parsed(&json!({"name": "lamp", "action": "lower", "quantity": 3, "version": 5})));
     assert_eq!(change.cluster.as_deref(), Some("old"));
+
+    let printed = server.printed("stocks remove lamp --key again --token t --output json").await;
+    let expected = json!({
+        "done": "removed lamp", "name": "lamp", "stock_version": 6, "shortfall": 1, "key": "again", "replayed": true,
+    });
+    assert_eq!(serde_json::from_str::<Value>(&printed).unwrap(), expected);
 }
 
 #[tokio::test]
@@ -161,6 +170,31 @@ async fn an_import_sends_only_the_values_that_differ_and_closes_a_new_stock_firs
         expected.map(|it| parsed(&it))
     );
     assert_eq!(batch.cluster.as_deref(), Some("c1"));
+}
+
+#[tokio::test]
+async fn an_import_reports_the_old_and_the_new_values() {
+    let server = Canned::start().await;
+    server.data("GET /stocks", json!([stock("lamp", json!({"max_quantity": 50, "max_per_account": 2}))]));
+    let file = "name,price,quantity,max_quantity,max_per_account,colour\nlamp,2.5,10,60,3,red\n";
+    let report = async |flags| {
+        let output = server.run_with(&format!("{IMPORT} {flags}"), file).await;
+        ended(&output, 0, "");
+        (serde_json::from_slice::<Value>(&output.stdout).unwrap(), text(&output.stderr))
+    };
+    let (updated, notes) = report("--update --dry-run --output json").await;
+    let differences = ["price 1.00 -> 2.50", "max_quantity 50 -> 60", "max_per_account 2 -> 3"];
+    assert_eq!(updated["updated"], json!({"lamp": differences}));
+    assert!(notes.starts_with("ignored columns: \"colour\""), "{notes}");
+    assert_eq!(updated["notes"], json!([notes.trim_end()]));
+
+    let (kept, _) = report("--output json").await;
+    let prices = json!({"name": "lamp", "price": 1.0, "price_in_file": 2.5});
+    assert_eq!(kept["other_prices"], json!([prices]));
+    let printed = text(&server.run_with(IMPORT, file).await.stdout);
+    let (advice, command) = printed.lines().last().unwrap().split_once("run: ").unwrap();
+    assert_eq!(advice, "lamp costs 1.00, but 2.50 in the file; to change it, ");
+    assert!(command.contains(" stocks reprice lamp 2.50 --url "), "{command}");
 }
 
 #[tokio::test]

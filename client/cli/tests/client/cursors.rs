@@ -64,7 +64,11 @@ async fn a_backlog_comes_from_pages_only_if_it_exceeds_one_and_the_cursor_is_of_
         assert_eq!(text(&output.stderr), "");
         let printed: Value = serde_json::from_slice(&output.stdout).unwrap();
         assert_eq!(printed["cursor"], format!("{first}@{cluster}"), "{after} of {end}@{cluster}");
-        assert_eq!(server.requests("GET /orders").len(), 2);
+        let requests = server.requests("GET /orders");
+        assert_eq!(requests.len(), 2);
+        if first == paged {
+            assert_eq!(requests[1].line, format!("GET /orders?account=ann&limit=1&after={after}"));
+        }
     }
     server.bodies("GET /orders/stream", [stream("c1", 2_000, &[])]);
     ended(&server.run("orders --follow --after 5 --limit 1").await, 1, "skipped from order 5 to order 7");
@@ -97,6 +101,19 @@ async fn the_newest_orders_are_counted_if_their_numbers_can_have_gaps() {
         server.printed(&format!("orders --limit 1001{filter}")).await;
         let list = server.requests("GET /orders").pop().unwrap().line;
         assert!(list.ends_with("before=5001&limit=1000&after=2"), "{list}");
+    }
+}
+
+#[tokio::test]
+async fn orders_that_arrive_during_a_list_of_the_newest_do_not_extend_it() {
+    let server = Canned::start().await;
+    server.data("GET /token", json!({"scopes": ["read"]}));
+    for (newest, query) in
+        [(json!([plain(5_000)]), "before=5001&limit=1000&after=3999"), (json!([]), "before=1&limit=1000&after=0")]
+    {
+        server.data("GET /orders", newest);
+        server.printed("orders --limit 1001").await;
+        assert_eq!(server.requests("GET /orders").pop().unwrap().line, format!("GET /orders?{query}"));
     }
 }
 

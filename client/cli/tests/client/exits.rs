@@ -10,6 +10,23 @@ use crate::{
 };
 
 #[tokio::test]
+async fn the_help_explains_every_exit_code() {
+    let help = text(&bazaar(&Fake::start().await, &["--help"]).await.stdout);
+    let (_, codes) = help.split_once("Exit codes:").unwrap();
+    for start in [
+        "0  success",
+        "1  a check failed",
+        "2  invalid arguments",
+        "3  the cluster or a process is unavailable",
+        "4  the outcome of a trade is unknown",
+        "5  rejected by the cluster",
+        "130  interrupted",
+    ] {
+        assert!(codes.lines().any(|line| line.trim_start().starts_with(start)), "'{start}' is missing: {codes}");
+    }
+}
+
+#[tokio::test]
 async fn every_exit_code_comes_with_the_next_step() {
     let fake = Fake::start().await;
     let buy = |quantity: &'static str| ["trade", "buy", "BoarCo", quantity, "--key", "k"];

@@ -37,6 +37,11 @@ async fn run(fake: &Fake, line: &str) -> (Output, Value) {
     (output, report)
 }
 
+/// The numbers of failed lookups, trades and order reads in the report of a workload.
+fn failures(report: &Value) -> [&Value; 3] {
+    ["lookup", "trade", "order_read"].map(|request| &report[request]["failed"])
+}
+
 #[tokio::test]
 async fn an_experiment_with_a_bad_argument_trades_nothing() {
     let fake = Fake::start().await;
@@ -61,9 +66,9 @@ async fn an_experiment_with_a_bad_argument_trades_nothing() {
 
 #[tokio::test]
 async fn a_workload_fails_if_it_cannot_look_up_a_stock_or_read_an_order_back() {
-    for (path, orders, summary, problem) in [
-        ("/stocks/{name}", 0, "found 3 failed requests", "cannot look up BoarCo"),
-        ("/orders/{number}", 3, "found 3 unreadable orders", "cannot read order 1"),
+    for (path, orders, summary, problem, failed) in [
+        ("/stocks/{name}", 0, "found 3 failed requests", "cannot look up BoarCo", [3, 0, 0]),
+        ("/orders/{number}", 3, "found 3 unreadable orders", "cannot read order 1", [0, 0, 3]),
     ] {
         let routes = Router::new().route(path, get(async || error(ErrorKind::Forbidden)));
         let fake = Fake::start().await.overriding(routes).await;
@@ -71,6 +76,7 @@ async fn a_workload_fails_if_it_cannot_look_up_a_stock_or_read_an_order_back() {
         ended(&output, 1, summary);
         assert!(report["problems"][0].as_str().unwrap().starts_with(problem), "{report}");
         assert_eq!((fake.state().orders.len(), &report["mismatches"]), (orders, &0.into()));
+        assert_eq!(failures(&report), failed);
     }
 }
 
@@ -186,6 +192,7 @@ async fn a_workload_fails_if_its_records_are_incomplete() {
     let (output, report) = run(&Fake::start().await, &format!("{WORKLOAD} --records /dev/full")).await;
     ended(&output, 1, "failed request");
     assert!(report["problems"][0].as_str().unwrap().starts_with("cannot write to the --records file"), "{report}");
+    assert_eq!(failures(&report), [0, 3, 0]);
 }
 
 #[tokio::test]
@@ -224,6 +231,7 @@ async fn a_temporary_stock_that_cannot_be_removed_is_named() {
     ended(&output, 0, "cannot remove a temporary stock");
     for name in fake.state().stocks.keys().filter(|name| name.as_str().starts_with("demo-")) {
         assert!(text(&output.stderr).contains(&format!("stocks remove {name}")), "{output:?}");
+        assert_eq!(name.as_str().len(), "demo-0a1b2c".len(), "other experiments would take {name} for a user's stock");
     }
 }
 
@@ -241,6 +249,10 @@ async fn a_mixed_bench_trades_and_looks_up_and_fails_if_only_one_of_them_works()
         run(&fake, "bench --stock BoarCo --kind mixed --connections 64 --warm-up-s 0 --duration-s 1").await;
     ended(&output, 1, &format!("found {} errors", refusals.load(Ordering::Relaxed)));
     assert!(report["operations"].as_u64() > Some(0), "{report}");
+    // A third are trades, which only a large sample is sure to show.
+    let trades = refusals.load(Ordering::Relaxed);
+    let turns = trades + report["operations"].as_u64().unwrap();
+    assert!(turns < 1_000 || (turns / 5..turns / 2).contains(&trades), "{trades} of {turns}");
 }
 
 #[tokio::test]
@@ -264,7 +276,7 @@ async fn a_lookup_bench_sends_its_token_to_the_existing_stocks_and_does_not_coun
     let fake = Fake::start().await.overriding(Router::new().route("/stocks/{name}", refuse)).await;
     let directory = tempfile::tempdir().unwrap();
     let config = cluster_of_one(&fake, directory.path()).await;
-    let line = "bench --kind lookup --connections 1 --warm-up-s 1 --duration-s 1 --token secret --output json";
+    let line = "bench --kind lookup --connections 8 --warm-up-s 1 --duration-s 1 --token secret --output json";
     let output = bazaar(&fake, &Vec::from_iter(line.split(' ').chain(["--config", &config]))).await;
     ended(&output, 1, "no request succeeded; see ");
     let report: Value = serde_json::from_slice(&output.stdout).unwrap();

@@ -108,6 +108,7 @@ async fn many_prices_that_differ_get_one_command() {
     assert_eq!(report.matches("stocks reprice").count(), 10, "{report}");
     let last = report.lines().last().unwrap();
     assert!(last.starts_with("and 2 more") && last.contains("input --update --column quantity="), "{report}");
+    assert!(last.ends_with(&format!(" --config {}", shop.config)), "{report}");
     ended(&shop.run_with("stocks import input", "name,quantity\nCup1,2").await, 2, "import with --update");
 }
 

@@ -3,6 +3,7 @@
 use std::{
     fs,
     process::{Output, Stdio},
+    time::Instant,
 };
 
 use axum::{
@@ -149,6 +150,7 @@ async fn a_retry_must_return_the_same_order_and_a_majority_of_copies_is_enough()
     let fake = Fake::start().await;
     fake.state().page_items_max = Some(1);
     let directory = cluster(&fake, [logging(2, 5, &"another trade ".repeat(4)), Router::new()]).await;
+    let start = Instant::now();
     let output = tour(&acknowledging(&fake, 3, true).await, &directory, &["--stock=BoarCo", "--output=json"]).await;
     // A long row is wrapped within its last column.
     let row = "committed  trades  another trade another trade another trade\n";
@@ -159,6 +161,7 @@ async fn a_retry_must_return_the_same_order_and_a_majority_of_copies_is_enough()
     assert_eq!(rows[0]["details"], "the trade is order 2, its retry is order 3");
     assert_eq!(rows[2]["details"], "2 of 3 replicas have log entry 2");
     assert_eq!(report["ok"], false);
+    assert!((0.0..start.elapsed().as_secs_f64()).contains(&report["elapsed_s"].as_f64().unwrap()), "{report}");
 }
 
 #[tokio::test]

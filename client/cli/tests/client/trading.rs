@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use tokio::{io::AsyncReadExt, net::TcpListener};
 
 use crate::{
+    canned::{Canned, order},
     fake::{Fake, error},
     support::{bazaar, closed_port, command, ended, in_time, text, write_config},
 };
@@ -37,6 +38,17 @@ async fn repeated_trades_stop_at_the_first_rejection_and_say_how_many_happened()
     let fake = Fake::start().await;
     ended(&run(&fake, "buy BoarCo 400 --repeat 5").await, 5, "after 2 accepted trades: insufficient_quantity");
     assert_eq!(fake.state().keys.len(), 3);
+}
+
+#[tokio::test]
+async fn the_report_of_repeated_trades_has_the_first_and_the_last_order_and_their_cluster() {
+    let server = Canned::start().await;
+    let receipts = [7, 8, 9].map(|number| json!({"data": order(number, json!({"transaction_number": number}))}));
+    server.bodies("POST /orders", receipts);
+    let report: Value = serde_json::from_str(&server.printed("buy lamp 3 --repeat 3 --output json").await).unwrap();
+    assert_eq!([&report["first"]["number"], &report["last"]["number"], &report["number"]], [7, 9, 9]);
+    assert_eq!([&report["accepted"], &report["replayed"], &report["repeated"]["count"]], [3, 0, 3]);
+    assert_eq!(report["cluster_id"], "c1");
 }
 
 #[tokio::test]

@@ -470,9 +470,9 @@ mod tests {
 
     #[test]
     fn an_invalid_line_is_named() {
-        for line in
-            ["buy A", "buy  3", "A 3 buy", "buy 3 A", "buy A 0", "buy A -1", "buy A 1@", "buy A 1@0.001", "buy Ä 1"]
-        {
+        let malformed = ["buy A", "buy  3", "A 3 buy", "buy 3 A", "buy Ä 1"];
+        let bad_amounts = ["buy A 0", "buy A -1", "buy A 1@", "buy A 1@0.001", "buy A 1@2@3", "buy A 1=2=3"];
+        for line in malformed.into_iter().chain(bad_amounts) {
             let error = parse_lines(&format!("buy A 1\n{line}")).unwrap_err().to_string();
             assert!(error.starts_with(&format!("invalid line 2 {line:?}: ")), "{error}");
         }

@@ -239,6 +239,7 @@ mod tests {
             (0..2).for_each(|retries| report.add(Request::Lookup, &request(retries, *lookup_ms), Duration::ZERO));
             trade_ms.iter().for_each(|millis| report.add(Request::Trade, &request(0, *millis), Duration::ZERO));
             report.cache.hit = 1;
+            report.elapsed_s = *lookup_ms as f64 / 4.0;
             measurements.add(&report);
         }
         measurements.point(20, cache)
@@ -251,6 +252,7 @@ mod tests {
         assert_eq!((lookups.count, lookups.mean_ms.min.round(), lookups.mean_ms.max.round()), (6, 4.0, 8.0));
         assert_eq!((lookups.mean_ms.median.round(), lookups.p99_ms.median.round()), (6.0, 6.0));
         assert_eq!((point.hits_percent.median, point.retries), (50.0, 3));
+        assert_eq!(point.run_ms, Spread { median: 1_500.0, min: 1_000.0, max: 2_000.0 });
         assert_eq!(point.latencies[&Request::Trade].count, 2, "a repeat without trades says nothing about trades");
         assert!(!point.latencies.contains_key(&Request::OrderRead));
     }
@@ -309,5 +311,13 @@ mod tests {
         assert_eq!(repeated().latency_charts(Request::Lookup), svg_file(title, &charts));
         let title = "Time of a run by probability of a trade";
         assert_eq!(repeated().run_chart(), svg_file(title, &[chart("Whole run", "time (ms)", 70.0)]));
+    }
+
+    #[test]
+    fn each_frontend_has_its_own_line() {
+        let points = vec![point(Cache::On, &[(4, None)]), point(Cache::Off, &[(8, None)])];
+        let chart = SweepReport { points, ..repeated() }.run_chart();
+        let places = ["cache on: 1000.00", "cache off: 2000.00"].map(|tooltip| chart.find(tooltip).expect(tooltip));
+        assert!(places.is_sorted(), "the line with the cache comes first: {chart}");
     }
 }
