@@ -144,21 +144,41 @@ mod tests {
             vec![without_account, of_ann("C", Side::Sell), basket(["B", "A"]), basket(["D", "AllHeld"])];
         operations.extend(["A", "Unknown", "AllHeld", "Closed"].map(|name| of_ann(name, Side::Buy)));
         assert_eq!(expected_changes(&operations, stock), ["A", "B", "C"].map(|name| name.parse().unwrap()));
+
+        // An account is assumed to have nothing yet, so it may buy up to the whole limit.
+        let buys = [("AtLimit", 2), ("OverLimit", 3)].map(|(name, quantity)| {
+            Operation::from(Trade { account: "ann".parse().ok(), ..trade("k", name, Side::Buy, quantity) })
+        });
+        assert_eq!(expected_changes(&buys, stock), ["AtLimit".parse().unwrap()]);
     }
 
     #[test]
     fn announcing_pays_across_zones_but_not_with_a_near_catalog_or_slow_disks() {
         let pays = |round_trip, commit| is_worthwhile(Duration::from_micros(round_trip), Duration::from_micros(commit));
         assert_eq!([pays(1_000, 2_500), pays(100, 1_300), pays(1_000, 50_000)], [true, false, false]);
+        assert_eq!([pays(1_000, 4_000), pays(1_000, 4_001)], [true, false]);
+    }
+
+    fn of(index: u64) -> Announcement {
+        Announcement { entry: bazaar_protocol::LogPosition { term: 1, index }, stocks: Vec::new() }
     }
 
     #[test]
     fn an_announcement_keeps_its_place_until_its_entry_is_exposed() {
-        let of = |index| Announcement { entry: bazaar_protocol::LogPosition { term: 1, index }, stocks: Vec::new() };
         let last = ANNOUNCEMENTS_MAX as u64;
         let mut announcer = Announcer::default();
         assert!((1..=last).all(|index| announcer.add(&of(index), 0)));
         assert!(!announcer.add(&of(last + 1), 0));
         assert_eq!([2, 3].map(|more| announcer.add(&of(last + more), 1)), [true, false]);
+    }
+
+    #[test]
+    fn confirmed_entries_are_covered_only_up_to_the_first_gap() {
+        let mut announcer = Announcer::default();
+        for announcement in [5, 6, 8].map(of) {
+            announcer.add(&announcement, 3);
+            announcer.confirmed(&announcement);
+        }
+        assert_eq!([3, 4, 7].map(|exposed| announcer.covered_through(exposed, 9, |_| true)), [3, 6, 8]);
     }
 }

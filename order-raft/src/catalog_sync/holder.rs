@@ -319,6 +319,8 @@ mod tests {
         for (took, average) in [(8, 8), (48, 18), (2, 14)] {
             holder.commit_took(Duration::from_millis(took));
             assert_eq!(holder.commit_time(), Duration::from_millis(average));
+            let usual = holder.known.lock().holder(1).usual;
+            assert_eq!(usual, Duration::from_millis(average), "the delay budget allows for it");
         }
     }
 

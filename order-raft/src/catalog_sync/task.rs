@@ -379,7 +379,7 @@ mod tests {
         internal::{CatalogHello, Protocol},
     };
     use bazaar_runtime::{
-        HttpLimits,
+        HttpLimits, RequestId,
         link::{Dialer, Hello, Link},
         security::tls::{Connector, Identity},
         serve,
@@ -390,8 +390,9 @@ mod tests {
     use super::*;
     use crate::{
         metrics::tests::events_of,
-        node::tests::wait_until,
-        state_machine::tests::{apply, list_many, listing, open_for_tasks},
+        node::tests::{in_time, wait_until},
+        raft::{log_store::test_entries::log_id, types::LogCommand},
+        state_machine::tests::{apply, apply_now, list_many, listing, open_for_tasks},
     };
 
     const HOUR: Duration = Duration::from_secs(3_600);
@@ -481,6 +482,24 @@ mod tests {
         let (mut catalog, gate) = Catalog::connect(&other, &installed).await;
         assert!(catalog.reply(4, state.checksum_at(4).unwrap()).await == ReplicaToCatalog::Inventory(inventory));
         assert_eq!(gate.catalog_exposed(), 0);
+    }
+
+    #[tokio::test]
+    async fn a_batch_carries_the_id_of_its_first_request_and_the_number_of_the_others() {
+        let (directory, state) = open_for_tasks();
+        let ids = [(); 3].map(|()| RequestId::fresh());
+        for (index, id) in (1..).zip(&ids) {
+            let command = LogCommand::encode(&Command::new(vec![listing(&format!("L{index}"), 1)]));
+            let payload = EntryPayload::Normal(command.with_context(Some(RequestContext::of(id.clone()))));
+            apply_now(&state, &Entry { log_id: log_id(1, index), payload }).unwrap();
+        }
+        let (mut catalog, _) = Catalog::connect(&directory, &state).await;
+        let reply =
+            PublishReply { applied: 0, exposed: 0, checksum: StocksChecksum::default(), needs_inventory: false };
+        catalog.0.send(&CatalogToReplica::Published { reply, waited_for_frontends: Duration::ZERO }, None);
+        let (_, cause) = in_time(catalog.0.receive()).await.unwrap();
+        let id = cause.scope("batch", async { RequestId::current() }).await.unwrap();
+        assert_eq!(id.as_str(), format!("{}+2", ids[0].as_str()));
     }
 
     #[tokio::test]

@@ -121,6 +121,7 @@ mod tests {
         assert_eq!(update(false, 0), (vec![], false));
         assert_eq!(update(true, 900), (vec![], false), "a short silence is not reported");
         assert_eq!(update(false, 1_000), (vec![], false));
+        assert_eq!(update(false, 1_999), (vec![], false));
         assert_eq!(update(false, 2_000), (vec![FollowerChange::Lost(SECOND)], true));
         assert_eq!(update(false, 9_000), (vec![], true));
         assert_eq!(update(true, 9_500), (vec![FollowerChange::Back(SECOND, Duration::from_millis(8_500))], false));

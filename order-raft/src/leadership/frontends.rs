@@ -168,6 +168,7 @@ pub(crate) mod tests {
         assert!(!accepts_offer_after(&frontends, 3), "another replica led in the meantime");
         assert!(accepts_offer_after(&frontends, 5));
         frontends.state.lock().heard += Duration::from_secs(700);
+        assert!(!accepts_offer_after(&frontends, 1), "the shortest wait still applies");
         assert!(accepts_offer_after(&frontends, 3), "the last transfer was long ago");
     }
 

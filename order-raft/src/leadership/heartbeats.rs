@@ -202,7 +202,13 @@ impl Heartbeats {
 
 #[cfg(test)]
 mod tests {
+    use bazaar_runtime::storage::disk::Room;
+
     use super::{Silence::*, *};
+    use crate::{
+        node::tests::{Cluster, wait_until},
+        raft::log_store::IDLE_SYNC_EVERY,
+    };
 
     /// Changes what the leader sees in the given second.
     type Change = fn(&mut Observation<'_>, usize);
@@ -260,6 +266,8 @@ mod tests {
         };
         assert!(waiting(&members).expects_commit() && without_one(|_| {}));
         assert!(Observation { unsynced_for: UNSYNCED_MAX, ..waiting(&members) }.expects_commit());
+        assert!(without_one(|seen| seen.unsynced_for = IDLE_SYNC_EVERY), "an idle disk syncs no more often");
+        assert!(without_one(|seen| voter(seen, 2).unsynced_for = IDLE_SYNC_EVERY));
         assert!(!without_one(|seen| seen.unsynced_for = UNSYNCED_MAX));
         assert!(!without_one(|seen| voter(seen, 2).unsynced_for = UNSYNCED_MAX));
         assert!(!without_one(|seen| lose(seen, &[2])));
@@ -316,5 +324,39 @@ mod tests {
         for &(situation, voters, change, expected) in table {
             assert_eq!(decision(voters, change), expected, "{situation}");
         }
+    }
+
+    #[tokio::test]
+    async fn an_observation_has_the_position_of_the_leader_and_the_status_of_each_voter() {
+        let cluster = Cluster::with_successors().await;
+        let view = &cluster.replica.view;
+        let log = &cluster.replica.log;
+        let report = view.raft_metrics();
+        let last = report.last_log_index;
+        let [troubled, healthy] = [1, 2].map(|id| view.peers.get(RaftId::initial(id)));
+        troubled.state().installed_at = Some(Instant::now() + Duration::from_secs(3_600));
+        // A link counts as silent after a pause of the machine.
+        let seen = loop {
+            for (peer, has_trouble, unsynced_s) in [(&troubled, true, 7), (&healthy, false, 1)] {
+                let mut state = peer.state();
+                let (status, _) = state.status.as_mut().unwrap();
+                status.is_receiving = has_trouble;
+                status.room = if has_trouble { Room::Reserve } else { Room::Enough };
+                status.unsynced_for = Duration::from_secs(unsynced_s);
+                status.sync_time = Duration::ZERO;
+            }
+            let seen = Observation::of(view, log, &report);
+            if seen.reached.len() == 2 {
+                break seen;
+            }
+            wait_until("both links work", || troubled.status().is_some() && healthy.status().is_some()).await;
+        };
+        let voters = seen.reached.values();
+        let voters =
+            voters.map(|it| (it.matched, it.is_receiving, it.is_full, it.is_restoring, it.unsynced_for.as_secs()));
+        assert_eq!(Vec::from_iter(voters), [(last, true, true, true, 7), (last, false, false, false, 1)]);
+        assert!(seen.reached.values().all(|voter| voter.timeout >= STALL_MAX));
+        assert_eq!((seen.term, seen.committed, seen.awaits_commit), (report.current_term, last, false));
+        assert_eq!(seen.sends_heartbeats, view.sends_heartbeats());
     }
 }

@@ -149,6 +149,7 @@ mod tests {
         assert_eq!(moves(60, 1, 1), [1, 4, 9, 18]);
         assert!(moves(200, 120, 1).is_empty(), "all are far apart");
         assert!(moves(3, 0, 1).is_empty(), "the gain is small");
+        assert!(moves(4, 1, 0).is_empty(), "the gain is small even for an idle leader");
         assert!(moves(60, 1, 20).is_empty(), "the leader is busy");
     }
 

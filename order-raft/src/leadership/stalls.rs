@@ -214,6 +214,9 @@ mod tests {
         stalls.observe([(leader, READ_WAIT_MAX + brief), (follower, brief)].into(), Some(leader), start);
         assert!(!stalls.would_do_better(follower, leader));
 
+        stalls.observe([(leader, READ_WAIT_MAX + brief), (follower, Duration::ZERO)].into(), Some(leader), start);
+        assert!(stalls.would_do_better(follower, leader), "a brief wait is not remembered");
+
         stalls.observe([(other, 2 * READ_WAIT_MAX)].into(), Some(leader), start);
         stalls.observe([(follower, STALL_MIN)].into(), Some(leader), start + FORGET_AFTER / 2);
         stalls.observe(

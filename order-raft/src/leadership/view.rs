@@ -393,3 +393,59 @@ pub(crate) fn lag_entries(report: &RaftMetrics, member: RaftId) -> Option<u64> {
     let matched = report.replication.as_ref()?.get(&member)?.as_ref()?;
     Some(report.last_log_index.unwrap_or(0).saturating_sub(matched.index))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::tests::{Cluster, LEADER, wait_until};
+
+    #[tokio::test]
+    async fn a_leader_shows_its_members_and_allows_for_their_delays() {
+        let cluster = Cluster::with_successors().await;
+        let view = cluster.view_with(|config| config.raft.leader_silence_ms = 100);
+        let members = [1, 2, LEADER].map(|id| {
+            let configured = cluster.config.replica(id).unwrap();
+            MemberView {
+                id,
+                incarnation: 0,
+                voter: true,
+                service: configured.service.to_string(),
+                peers: configured.peers.to_string(),
+                admin: configured.admin.to_string(),
+                lag: Some(0),
+                lag_ms: Some(0),
+                problem: None,
+            }
+        });
+        assert_eq!(view.members(), Members { leader: Some(LEADER), members: members.into() });
+        let id = RaftId::initial(1);
+        let report = view.raft_metrics();
+        let last = report.last_log_index.unwrap();
+        assert_eq!(lag_entries(&RaftMetrics { last_log_index: Some(last + 7), ..report.clone() }, id), Some(7));
+
+        let peer = view.peers.get(id);
+        let has_round_trip = || {
+            let micros = view.round_trips_ms().get(&1).map(|millis| (millis * 1_000.0).round() as u128);
+            micros.is_some() && micros == peer.round_trip().map(|time| time.as_micros())
+        };
+        wait_until("the round trip is shown in milliseconds", has_round_trip).await;
+
+        *view.peers.quorum_round_trip.lock() = Some(Duration::from_millis(7));
+        *view.peers.quorum_sync_time.lock() = Duration::from_millis(100);
+        assert_eq!(view.quorum_ack_age_max_ms(), view.config.raft.quorum_ack_age_max_ms() + 307);
+
+        // Each of these delays is within its limit, unless the machine pauses.
+        let responded_at = peer.state().acknowledged(report.current_term).unwrap().received;
+        assert!(view.responded_recently(&report, id) || responded_at.elapsed() > Duration::from_millis(100));
+        let recently = Instant::now() - STALL_MAX / 2;
+        view.followers.lock().sample(last + 1, recently);
+        assert!(view.why_stalled(&report, id).is_none() || recently.elapsed() > STALL_MAX);
+        for peer in view.others().map(|id| view.peers.get(id)) {
+            let mut state = peer.state();
+            let (status, arrived) = state.status.as_mut().unwrap();
+            status.room = Room::Reserve;
+            *arrived = recently;
+        }
+        assert!(view.lacks_space() || recently.elapsed() >= STALL_MAX);
+    }
+}

@@ -190,7 +190,15 @@ mod tests {
             check_step(&identity, &other),
             Err(ApiError::new(ErrorKind::WrongCluster, "replica 2 belongs to cluster c"))
         );
-        assert_eq!(view(&identity, &ClusterClaims::default()).prepared, None);
+        let expected = BootstrapView {
+            id: 2,
+            incarnation: identity.incarnation,
+            cluster_id: "c".parse().ok(),
+            prepared: None,
+            expected_cluster_id: None,
+            hears_catalog: false,
+        };
+        assert_eq!(view(&identity, &ClusterClaims::default()), expected);
     }
 
     #[test]
@@ -202,7 +210,8 @@ mod tests {
         identity.join(directory.path(), "c".parse().unwrap()).unwrap();
         let members = first_members(&identity).unwrap();
         assert_eq!(members.keys().map(|id| id.incarnation).collect::<Vec<_>>(), [11, identity.incarnation, 13]);
-        assert_eq!(members[&identity.raft_id()].peers, "p2:1");
+        let expected = Member { peers: "p2:1".into(), service: "s2:1".into(), admin: "a2:1".into() };
+        assert_eq!(members[&identity.raft_id()], expected);
 
         // The replica agreed to a plan, but joined another cluster before it was carried out.
         identity.join(directory.path(), "d".parse().unwrap()).unwrap();
@@ -222,6 +231,7 @@ mod tests {
         for _start in 0..2 {
             assert!(begin_log(&mut log, &identity).await.unwrap());
         }
+        assert_eq!(log.bounds().last, Some(crate::raft::log_store::test_entries::log_id(0, 0)), "no leader has term 0");
         log.write_entries([crate::raft::log_store::test_entries::blank(1, 1)]).unwrap();
         let before = log.bounds();
         assert!(!begin_log(&mut log, &identity).await.unwrap());

@@ -92,7 +92,19 @@ impl OwnCluster<'_> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
+    use axum::{Router, http::StatusCode, routing::get};
+    use bazaar_protocol::internal::Protocol;
+    use bazaar_runtime::{HttpLimits, link::Dialer, security::tls::Connector, serve};
+    use tokio::net::TcpListener;
+    use tokio_util::sync::CancellationToken;
+
     use super::*;
+    use crate::{
+        membership::{bootstrap, identity},
+        node::tests::in_time,
+    };
 
     #[test]
     fn only_an_empty_or_superseded_cluster_yields_to_the_claim_of_a_catalog() {
@@ -128,5 +140,39 @@ mod tests {
         assert_eq!(call(Claimant::Catalog, "b", recent), (true, Some("b".into())));
         assert_eq!(call(Claimant::Catalog, "b", old), (false, Some("a".into())));
         assert_eq!(call(Claimant::Frontend, "a", old), (false, None));
+        let retrying = Instant::now() - FORGET_AFTER / 2;
+        let remembered = call(Claimant::Frontend, "a", retrying);
+        assert!(remembered == (true, Some("a".into())) || retrying.elapsed() >= FORGET_AFTER, "{remembered:?}");
+    }
+
+    #[tokio::test]
+    async fn a_bootstrap_learns_who_has_asked_for_a_link_and_for_which_cluster() {
+        let claims = Arc::new(ClusterClaims::default());
+        let noting = Arc::clone(&claims);
+        let refuse = async move |request: Request| {
+            noting.note(&request, 2);
+            StatusCode::NOT_FOUND
+        };
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let routes = Router::new().route(ClientHello::PATH, get(refuse));
+        tokio::spawn(serve(listener, routes, HttpLimits::default(), CancellationToken::new()));
+        let directory = tempfile::tempdir().unwrap();
+        let waiting = identity::Identity::establish(directory.path(), 2).unwrap();
+        for (from, cluster, hears_catalog) in [(Identity::Frontend, "a", false), (Identity::Catalog, "b", true)] {
+            let mut dialer = Dialer::new(Connector::default(), from, Identity::Replica(2), address.clone());
+            let cluster = cluster.parse().ok();
+            let known = claims.0.lock().len();
+            let dialing = async {
+                while claims.0.lock().len() == known {
+                    assert!(dialer.dial(ClientHello { wants_status: false }, cluster.as_ref()).await.is_err());
+                }
+            };
+            in_time(dialing).await;
+            // The calls must not be forgotten on a slow machine.
+            claims.0.lock().values_mut().for_each(|call| call.at += Duration::from_secs(3_600));
+            let view = bootstrap::view(&waiting, &claims);
+            assert_eq!((view.expected_cluster_id, view.hears_catalog), (cluster, hears_catalog));
+        }
     }
 }

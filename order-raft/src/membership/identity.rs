@@ -199,6 +199,23 @@ mod tests {
     }
 
     #[test]
+    fn a_restored_identity_has_a_log_and_the_incarnation_of_its_plan() {
+        let directory = tempfile::tempdir().unwrap();
+        let id = RaftId { replica: 2, incarnation: 7 };
+        Identity::create_restored(directory.path(), id, "c".parse().unwrap()).unwrap();
+        let expected = Identity {
+            cluster_id: "c".parse().ok(),
+            replica_id: 2,
+            incarnation: 7,
+            starts: 1,
+            has_log: true,
+            bootstrap_plan: None,
+            rejoins: false,
+        };
+        assert_eq!(Identity::establish(directory.path(), 2).unwrap(), expected);
+    }
+
+    #[test]
     fn a_flipped_bit_is_detected_here_or_by_comparing_the_logs_owner() {
         let directory = tempfile::tempdir().unwrap();
         let intact = member(directory.path());

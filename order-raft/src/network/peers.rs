@@ -409,6 +409,7 @@ mod tests {
             ("only the first packet arrives, again", &[1_448], 1_448, false),
             ("the third attempt", &[400_000, 400_000], 100_000, false),
             ("it ends a little later than the others", &[400_000, 400_000], 405_000, false),
+            ("it gets just beyond the margin", &[400_000, 400_000], 400_000 + RESENT_MARGIN_BYTES, true),
             ("it gets further", &[400_000, 400_000], 500_000, true),
             ("a short attempt in between", &[400_000, 400_000, 0, 9], 300_000, false),
         ] {
@@ -432,6 +433,13 @@ mod tests {
         let mut config = ClusterConfig::parse(include_str!("../../../config/cluster.toml")).unwrap();
         config.raft.leader_silence_ms = 5_000;
         Peers::new(RaftId::initial(1), "c".parse().unwrap(), &config, Clock::start())
+    }
+
+    #[test]
+    fn the_failure_detector_and_the_heartbeats_get_their_times_in_milliseconds() {
+        let peers = peers();
+        assert_eq!(peers.leader_silence_max, Duration::from_secs(5));
+        assert_eq!(peers.heartbeat_interval.as_millis(), RaftTuning::HEARTBEAT_MS.into());
     }
 
     #[test]
@@ -484,5 +492,8 @@ mod tests {
         ] {
             assert_eq!(PeerState { snapshots, installed_at, ..PeerState::default() }.is_restoring(), is_restoring);
         }
+        let recently = now - AFTER_SNAPSHOT / 2;
+        let state = PeerState { installed_at: Some(recently), ..PeerState::default() };
+        assert!(state.is_restoring() || recently.elapsed() >= AFTER_SNAPSHOT);
     }
 }

@@ -193,6 +193,10 @@ mod tests {
             ("its confirmation", 801, 2 * HOUR_MS, Some(0), false),
             ("the clock is corrected", 900, 0, None, false),
             ("the same jump again", 1_000, 2 * HOUR_MS, None, true),
+            ("that is confirmed too", 1_201, 2 * HOUR_MS, Some(0), false),
+            ("the smallest further jump", 1_300, 2 * HOUR_MS + AGREEMENT_MS + 1, None, true),
+            ("the clock is corrected again", 1_400, 0, None, false),
+            ("the smallest jump", 1_500, AGREEMENT_MS + 1, None, true),
         ] {
             let now = start + Duration::from_millis(ms);
             for replica in 1..=4 {

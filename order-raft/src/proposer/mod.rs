@@ -271,7 +271,8 @@ mod tests {
         }
         assert_eq!(proposer.step(submit(100, 2)), []);
         assert_eq!(proposer.step(submit(101, 3)), []);
-        assert_eq!(proposed(&proposer.step(applied(0, 10, 1))), [&[100, 101][..]]);
+        assert_eq!(proposer.step(submit(102, BATCH_TRADES_MAX - 5)), []);
+        assert_eq!(proposed(&proposer.step(applied(0, 10, 1))), [&[100, 101, 102][..]]);
     }
 
     /// Lease rule R5. A no-op entry still reveals the effects of earlier ones.

@@ -223,3 +223,39 @@ fn end_propose(span: Span, result: &ProposalResult) {
 pub fn overloaded() -> ApiError {
     ApiError::new(ErrorKind::Overloaded, "the leader is overloaded; try again").with_outcome(CommitStatus::NotApplied)
 }
+
+#[cfg(test)]
+mod tests {
+    use bazaar_runtime::RequestId;
+    use bazaar_shop::order::Decision;
+
+    use super::*;
+    use crate::node::tests::{Cluster, buy, in_time};
+
+    #[tokio::test]
+    async fn a_response_has_the_index_and_the_time_of_its_entry() {
+        let cluster = Cluster::start(0).await;
+        let index = cluster.state.applied_index() + 1;
+        cluster.release(index);
+        let before = cluster.node.clock.now();
+        let Submitted { log_index, decisions } = in_time(cluster.node.submit(vec![buy("k")])).await.unwrap();
+        let [Decision::Ordered { time, .. }] = decisions[..] else { panic!("{decisions:?}") };
+        assert_eq!(log_index, index);
+        assert!((before..=cluster.node.clock.now()).contains(&time));
+    }
+
+    #[test]
+    fn an_entry_carries_the_id_of_its_first_request_and_the_number_of_the_others() {
+        let contexts = [(); 3].map(|()| RequestContext::of(RequestId::fresh()));
+        let first = contexts[0].id.as_str();
+        let shared = |count| begin_propose(&contexts[..count]).1.map(|context| context.id.as_str().to_owned());
+        assert_eq!([0, 1, 3].map(shared), [None, Some(first.to_owned()), Some(format!("{first}+2"))]);
+    }
+
+    #[test]
+    fn an_overloaded_leader_says_that_nothing_was_applied() {
+        let error = overloaded();
+        assert_eq!(error.kind, ErrorKind::Overloaded);
+        assert_eq!(error.clone().with_outcome(CommitStatus::NotApplied), error);
+    }
+}

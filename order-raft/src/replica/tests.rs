@@ -2,8 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use bazaar_protocol::api::{Health, ReplicaProblem, Role};
+use bazaar_protocol::api::{Health, ReplicaProblem, Role, ServiceAddress, frontends::LinkState};
 use bazaar_runtime::storage::disk::Room;
+use bazaar_shop::version;
 use openraft::raft::AppendEntriesRequest;
 
 use super::*;
@@ -66,7 +67,15 @@ async fn a_replica_reports_its_position_its_warnings_and_each_fault_of_its_own()
     let heard = [("catalog".into(), vec!["a warning".into()]), ("frontend".into(), Vec::new())];
     *replica.heard_warnings.lock() = heard.into();
     *replica.view.peers.read_wait.lock() = READ_WAIT_MAX;
+    replica.timer_lag.lock().note(Duration::from_millis(80));
+    let roster = &replica.frontends.roster;
+    roster.note(([127, 0, 0, 1], 8).into(), LinkState::Up, None, Instant::now());
+    let uptime_before = roster.uptime();
     let health = replica.health();
+    assert!((uptime_before.as_millis()..=roster.uptime().as_millis()).contains(&health.uptime_ms.into()));
+    assert_eq!(Vec::from_iter(health.frontends.iter().map(|link| link.address.as_str())), ["127.0.0.1:8"]);
+    assert!(health.quorum_ack_age_ms.is_some());
+    let voter = |id| ServiceAddress { id, service: cluster.config.replica(id).unwrap().service.to_string() };
     let expected = Health {
         id: LEADER,
         role: Role::Leader,
@@ -76,6 +85,10 @@ async fn a_replica_reports_its_position_its_warnings_and_each_fault_of_its_own()
         last_log_index: last,
         committed: last,
         orders: 1,
+        cluster_version: version::NEWEST,
+        binary_version: version::NEWEST,
+        voters: [1, 2, LEADER].map(voter).into(),
+        timer_lag_ms: 10,
         outdated: false,
         unreadable: false,
         catalog: Some(replica.catalog.status()),
@@ -101,6 +114,9 @@ async fn a_replica_reports_its_position_its_warnings_and_each_fault_of_its_own()
     assert_eq!(problems(&replica), expected.map(|text| (LEADER, text.to_owned())));
     assert!(replica.health().no_space);
 
+    let shows_sync_time = || replica.log.sync_time().as_millis() == replica.health().sync_ms.into();
+    wait_until("the disk's latency is shown in milliseconds", shows_sync_time).await;
+
     // It has no link from its successor.
     let vote = Vote::new_committed(2, RaftId::initial(1));
     let heartbeat = AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
@@ -125,6 +141,9 @@ async fn a_replica_reports_peers_that_are_silent_differ_lag_or_are_too_far_away(
     let expected = [(4, "replica 9 cannot reach replica 4"), (5, "replicas 9 and 5 have different orders")];
     let expected = expected.map(|(id, text)| (id, text.to_owned()));
     wait_until("only these peers have problems", || problems(&replica) == expected).await;
+    let recently = Instant::now() - STALL_MAX / 2;
+    replica.comparisons.lock().get_mut(&RaftId::initial(6)).unwrap().known_since = Some(recently);
+    assert!(problems(&replica).iter().all(|(id, _)| *id != 6) || recently.elapsed() > STALL_MAX);
 
     replica.view.followers.lock().sample(u64::MAX, long_ago);
     let health = replica.health();

@@ -478,13 +478,17 @@ async fn a_manifest_with_a_path_outside_the_directory_is_rejected() {
 
 #[tokio::test]
 async fn a_snapshot_that_does_not_fit_on_the_disk_is_rejected_before_the_transfer() {
+    const EXABYTE: u64 = 10_u64.pow(18);
     let peer = TestPeer::responsive();
     let server = TestServer::start(peer.clone()).await;
-    let connection = snapshot_connection(&server).await;
-    let files = vec![SnapshotFile { name: "file".into(), bytes: u64::MAX, crc32: 0 }];
-    let offer = SnapshotOffer { vote: Vote::new_committed(3, FIRST), meta: meta(), files };
-    let refused = call(&connection, |caller| ToPeer::SnapshotBegin(Box::new(offer), caller)).await;
-    assert_rejected(&server, &peer, refused, "18446744073710 MB").await;
+    for (sizes, needed) in [([u64::MAX, 1], "18446744073710 MB"), ([EXABYTE, 2 * EXABYTE], " 3000000000000 MB needed")]
+    {
+        let connection = snapshot_connection(&server).await;
+        let files = sizes.map(|bytes| SnapshotFile { name: bytes.to_string(), bytes, crc32: 0 }).into();
+        let offer = SnapshotOffer { vote: Vote::new_committed(3, FIRST), meta: meta(), files };
+        let refused = call(&connection, |caller| ToPeer::SnapshotBegin(Box::new(offer), caller)).await;
+        assert_rejected(&server, &peer, refused, needed).await;
+    }
 }
 
 #[tokio::test]

@@ -1,14 +1,19 @@
 //! What the two ends of a call record about it, for leases, the failure detector, log purging and the history.
 
-use std::pin::pin;
+use std::{pin::pin, time::SystemTime};
 
 use bazaar_runtime::storage::disk::Room;
+use bazaar_shop::{Timestamp, version};
 use futures::poll;
 use openraft::EntryPayload;
 use tokio::io::copy;
 
 use super::*;
-use crate::{network::Peers, state_machine::tests::list_many};
+use crate::{
+    network::Peers,
+    raft::{data_dir::Part, fault::Fault, log_store::IDLE_SYNC_EVERY},
+    state_machine::tests::list_many,
+};
 
 /// Whether an election or a leader has made progress since the last call. That holds back the election timer.
 fn has_progressed(peers: &Peers) -> bool {
@@ -55,6 +60,8 @@ async fn an_append_shows_that_the_leader_is_alive_before_it_is_stored() {
     peer.wait_for_started(1).await;
     assert!(follower.peers.get(FIRST).state().last_sign_of_life() > Some(sent));
     assert!(has_progressed(&follower.peers) && follower.condition.lacks_committed_entries());
+    list_many(&follower.state, 4, 1);
+    assert!(!follower.condition.lacks_committed_entries());
 
     let detector = follower.peers.changed.notified();
     link.close();
@@ -209,4 +216,37 @@ async fn bytes_that_are_sent_again_after_a_broken_link_are_no_sign_of_life() {
     assert!(follower.peers.get(FIRST).state().last_sign_of_life() > Some(sent));
     let _again = snapshot_connection(&follower).await;
     assert!(!follower.peers.is_receiving(FIRST));
+}
+
+#[tokio::test]
+async fn a_status_carries_each_measurement_and_a_slow_disk_extends_the_timeouts() {
+    let seconds = Duration::from_secs;
+    let server = TestServer::start(TestPeer::responsive()).await;
+    *server.peers.quorum_round_trip.lock() = Some(seconds(2));
+    *server.peers.sync_time.lock() = seconds(3);
+    *server.peers.unsynced_for.lock() = seconds(5);
+    *server.peers.read_wait.lock() = seconds(7);
+    *server.peers.leads_term.lock() = Some(11);
+    *server.condition.room.lock() = Room::Reserve;
+    server.condition.corruption_in(Part::Log).note(Fault::corrupt("a bit"));
+    let before = Timestamp::of(SystemTime::now());
+    let peers = peers(FIRST, CLUSTER);
+    let _links = network_of(&peers).dialers.connect(SERVER_ID, &server.member());
+    let peer = peers.get(SERVER_ID);
+    eventually("a status arrives", || peer.status().is_some()).await;
+
+    let (status, _) = peer.state().status.clone().unwrap();
+    assert!((before..=Timestamp::of(SystemTime::now())).contains(&status.time));
+    assert_eq!((status.binary_version, status.leads_term), (version::NEWEST, Some(11)));
+    assert_eq!((status.is_corrupt, status.room, status.is_receiving), (true, Room::Reserve, false));
+    assert_eq!(
+        (status.quorum_round_trip, status.sync_time, status.unsynced_for, status.read_wait),
+        (Some(seconds(2)), seconds(3), seconds(5), seconds(7))
+    );
+    assert_eq!(status.disk_wait(), seconds(7));
+    assert_eq!(PeerStatus { read_wait: Duration::ZERO, ..status }.disk_wait(), seconds(5) - IDLE_SYNC_EVERY);
+
+    let allows_for_delays =
+        || peer.round_trip().is_some_and(|time| peer.timeout(seconds(1)) == seconds(1) + 4 * time + 6 * seconds(3));
+    eventually("a timeout allows for four round trips and six syncs", allows_for_delays).await;
 }
