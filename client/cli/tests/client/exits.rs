@@ -174,7 +174,8 @@ async fn errors_explain_invalid_arguments() {
     ended(&bazaar(&fake, &["basket", "show", "x"]).await, 2, "error: invalid value 'x' for '<ID>': expected a whole");
     ended(&bazaar(&fake, &["orders", "--after", "x"]).await, 2, "expected a whole number");
     ended(&bazaar(&fake, &["log", "--replica", "9", "--config", &config]).await, 2, "unknown replica 9");
-    ended(&bazaar(&fake, &["backup", "b", "--replica", "9", "--config", &config]).await, 2, "unknown replica 9");
+    let file = directory.path().join("backup").display().to_string();
+    ended(&bazaar(&fake, &["backup", &file, "--replica", "9", "--config", &config]).await, 2, "unknown replica 9");
 }
 
 #[tokio::test]
