@@ -216,3 +216,29 @@ async fn a_lease_is_promised_and_recorded_before_the_catalog_gets_it() {
     assert!(node.view.peers.promises.lock().remaining_before(term + 1, granted_at) >= lease.duration);
     assert_eq!(grant(node, clock.now()), None, "the next leader has been told when the leases end");
 }
+
+/// Lease rule R2. The gate reads a state that applies nothing, as on a leader whose state machine is behind its log.
+#[tokio::test]
+async fn a_lease_requires_every_committed_entry_even_if_it_is_not_applied_yet() {
+    let cluster = Cluster::start(0).await;
+    let committed = cluster.write(vec![buy(1)]).await.log_index;
+    let leader = &cluster.node;
+    wait_until("Raft reports the commit", || leader.status().committed.map(|id| id.index) == Some(committed)).await;
+
+    let clock = leader.view.peers.clock;
+    let (_, unapplied) = &cluster.empty;
+    let behind = Node {
+        view: Arc::clone(&leader.view),
+        state: Arc::clone(unapplied),
+        submissions: leader.submissions.clone(),
+        gate: Arc::new(Gate::new(cluster.config.leases, Arc::clone(unapplied), clock)),
+        clock: Arc::clone(&leader.clock),
+        transfers: Arc::clone(&leader.transfers),
+        catalog: Arc::clone(&leader.catalog),
+        claims: ClusterClaims::default(),
+        client_versions: Mutex::default(),
+        caller: leader.caller.clone(),
+    };
+    behind.gate.set_term(leader.gate.term());
+    assert_eq!(grant(&behind, clock.now()).map(|lease| lease.floor), Some(committed));
+}

@@ -121,6 +121,10 @@ fn a_leader_does_not_count_on_followers_that_are_silent_or_store_nothing(cluster
     assert_eq!(deaf.why_no_progress(Role::Leader), Some(lost));
 
     hearing.followers.lock().sample(report.last_log_index.unwrap() + 1, long_ago);
+    let age_ms = || long_ago.elapsed().as_millis() as u64;
+    let least = age_ms();
+    let lag_ms = hearing.members().members[0].lag_ms.unwrap();
+    assert!((least..=age_ms()).contains(&lag_ms), "{lag_ms} is not the missing entry's age in milliseconds");
     hearing.peers.refusals.note(first, "no space");
     let problem = "replica 1 has not stored the entries from replica 9";
     let expected = ReplicaProblem { cause: Some("no space".into()), ..ReplicaProblem::new(1, problem) };
