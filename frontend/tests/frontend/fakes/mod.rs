@@ -584,6 +584,8 @@ async fn connect_replica(State((id, shared)): State<Replica>, request: Request) 
             match message {
                 _ if world.cluster_id != *cluster || world.hidden.contains(&id) => return,
                 ToReplica::CheckHealth { .. } => link.send(&Extensible(world.report(id)), None),
+                ToReplica::Submit(..) if !hello.details.wants_status => panic!("a trade on the link for queries"),
+                ToReplica::Read(..) if hello.details.wants_status => panic!("a query on the link for trades"),
                 ToReplica::Submit(operations, caller) => {
                     link.reply(caller, &world.submit(id, &operations).map_err(Into::into))
                 }

@@ -130,6 +130,9 @@ fn a_replay_has_a_frame_for_each_step_with_its_time_and_its_picture() {
         "plain, 24 ms, leader",
     ];
     assert_eq!(summary(&frames[0]), "plain, before, follower");
+    for text in ["replica 3 led term 7", "replica 3, leader, term 7", "replica 2, follower, term 7"] {
+        assert!(frames[0].contains(text), "{text}: {}", frames[0]);
+    }
     assert_eq!(Vec::from_iter(frames[3..].iter().map(summary)), expected);
     assert!(frames[4].contains(">RequestVote<") && frames[5].contains(">vote granted<"), "{html}");
     let reasons = [
