@@ -487,16 +487,23 @@ pub(super) mod tests {
     #[test]
     fn the_health_checks_tell_the_leader_from_a_stale_and_a_hung_one() {
         use CheckResult::{Candidate, Down, Follower, Leader, Rejected, Silent, StaleLeader};
+        let broken = Err(CallError::Broken("connection reset".into()));
+        let untrusted = Err(CallError::Untrusted(rustls::CertificateError::UnknownIssuer.into()));
+        let in_role = |role| Ok(StatusReport { role, ..following(3, 5) });
         for (health, expected) in [
             ([Ok(leading(1, 4)), Ok(leading(2, 5)), Ok(leading(3, 6))], [(Leader, 6), (Silent, 5), (StaleLeader, 4)]),
             ([DOWN, SILENT, rejecting(ErrorKind::Forbidden)], [(Rejected, 0), (Silent, 0), (Down, 0)]),
             ([DOWN, electing(), Ok(following(1, 5))], [(Follower, 5), (Candidate, 6), (Down, 0)]),
+            ([broken, untrusted, SILENT], [(Silent, 0), (Rejected, 0), (Down, 0)]),
+            ([in_role(Role::Learner), in_role(Role::Joining), DOWN], [(Down, 0), (Follower, 5), (Follower, 5)]),
         ] {
             let checks = with_health("far", health).health_checks(|id| id > 1);
             let expected =
                 (1..=3).rev().zip(expected).map(|(replica, (result, term))| HealthCheck { replica, result, term });
             assert_eq!(checks, Vec::from_iter(expected));
         }
+        let unchecked = [3, 2, 1].map(|replica| HealthCheck { replica, result: Silent, term: 0 });
+        assert_eq!(three().health_checks(|_| false), unchecked);
     }
 
     #[test]
