@@ -110,12 +110,13 @@ mod tests {
 
     #[test]
     fn only_the_internal_ports_are_dropped_and_only_after_the_exceptions() {
-        let sources = ["10.0.0.0/24", "fd00::2"].map(str::to_owned);
+        let sources = ["10.0.0.0/24", "fd00::2", "2001:db8:1:2:3:4:5:6"].map(str::to_owned);
         let text = rules(&BTreeSet::from([16006, 8087]), &["ipv6"], sources.into_iter());
         let expected = "
     meta nfproto ipv6 accept
     ip saddr 10.0.0.0/24 accept
     ip6 saddr fd00::2 accept
+    ip6 saddr 2001:db8:1:2:3:4:5:6 accept
     tcp dport { 8087, 16006 } drop\n";
         assert!(text.contains(expected) && text.contains("policy accept"), "{text}");
     }

@@ -145,6 +145,22 @@ async fn compacting_skips_replicas_without_a_log_and_reports_the_successes_besid
 
 #[tokio::test]
 #[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "reads the environment of a shell")]
+async fn compacting_skips_a_paused_replica() {
+    let local = Local::with(&ALL).await;
+    local.scripted.replica(1).reply("GET /admin/events", [Ok(json!([]))]);
+    for replica in &local.scripted.replicas {
+        replica.reply("POST /admin/snapshot", [Ok(json!({"started": true, "purged": 17}))]);
+    }
+    printed(&local.run("cluster pause 2").await, 0, "paused replica-2");
+    let output = local.run("cluster compact").await;
+    let lines = [1, 3].map(|id| format!("replica-{id} replaced its log up to entry 17 with a snapshot\n"));
+    assert_eq!((output.status.code(), text(&output.stdout)), (Some(0), lines.concat()));
+    // A real replica would not respond until it is resumed.
+    assert!(local.scripted.replica(2).posted("/admin/snapshot").is_empty());
+}
+
+#[tokio::test]
+#[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "reads the environment of a shell")]
 async fn killing_the_last_process_asks_nobody_about_an_election() {
     let local = Local::with(&["replica-1"]).await;
     let expected = format!("killed replica-1 (pid {})\n", local.children[0].id().unwrap());
