@@ -256,7 +256,7 @@ run_tests() {
     # Many tests spend their time waiting for processes, so run more than there are CPUs. With many more, the
     # idle clusters take the time that the busy ones need.
     NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$(test_threads "${tests_per_processor:-2}")} \
-      cargo_release 'nextest run' --no-fail-fast "$@"
+      cargo_release 'nextest run' "$@"
   else
     RUST_TEST_THREADS=$(test_threads 1) cargo_release test --no-fail-fast "$@"
   fi
