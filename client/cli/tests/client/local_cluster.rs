@@ -51,6 +51,10 @@ impl Stopped {
         self.directory.path().join(name)
     }
 
+    fn data(&self) -> String {
+        self.directory.path().canonicalize().unwrap().display().to_string()
+    }
+
     fn log(&self) -> PathBuf {
         self.path("log/catalog.log")
     }
@@ -79,7 +83,7 @@ async fn a_stopped_cluster_has_no_status_and_nothing_to_compact() {
 #[tokio::test]
 async fn logs_prints_the_whole_file_and_waits_for_more_only_with_follow() {
     let cluster = Stopped::new().await;
-    ended(&cluster.run("logs 1").await, 1, "replica-1 was never started");
+    ended(&cluster.run("logs 1").await, 1, &format!("replica-1 was never started in {}\n", cluster.data()));
     // More than `tail` prints by default.
     let content = "earlier\n".repeat(50);
     fs::write(cluster.log(), &content).unwrap();
@@ -106,6 +110,8 @@ async fn on_a_terminal_a_reset_deletes_only_after_a_yes() {
         let output = in_time(Command::new("sh").args(["-c", &line]).output()).await.unwrap();
         assert_eq!((output.status.code(), cluster.log().exists()), (Some(code), code != 0), "{output:?}");
         assert!(text(&output.stdout).contains(said), "{output:?}");
+        let question = format!("This stops the cluster in {}, and deletes all its orders", cluster.data());
+        assert!(text(&output.stdout).contains(&question), "{output:?}");
     }
 }
 
@@ -126,7 +132,11 @@ async fn secure_does_not_replace_the_credentials_of_the_configuration() {
     for own in ["[auth]\ntokens = 'tokens.toml'\n", "[tls]\nca = 'ca.pem'\ncertificate = 'own.pem'\nkey = 'own.key'\n"]
     {
         fs::write(&cluster.config, format!("{config}{own}")).unwrap();
-        ended(&cluster.run("start --secure").await, 1, "has [tls] or [auth], but a cluster with --secure uses");
+        let both = format!(
+            "cluster.toml has [tls] or [auth], but a cluster with --secure uses {}/cluster-credentials;",
+            cluster.data()
+        );
+        ended(&cluster.run("start --secure").await, 1, &both);
         assert!(!cluster.path("cluster-credentials").exists());
     }
     assert!(cluster.log().exists(), "the refused start has deleted what it had not created");
@@ -155,9 +165,16 @@ async fn a_secure_cluster_keeps_its_ca_and_its_token_until_a_reset() {
     let scopes = r#"["trade", "manage", "admin"]"#;
     assert_eq!(entry, format!("[[token]]\nname = \"local\"\nhash = \"{}\"\nscopes = {scopes}\n", hash(&token)));
     let certificate = read("catalog.pem");
+    let script =
+        r#". "$0" && cat "$BAZAAR_CA" "$BAZAAR_CERTIFICATE" "$BAZAAR_CERTIFICATE_KEY" && printf %s "$BAZAAR_TOKEN""#;
+    let mut shell = Command::new("sh");
+    let loaded = in_time(shell.args(["-c", script]).arg(cluster.path("cluster-credentials/env")).output()).await;
+    let files = ["ca.pem", "operator.pem", "operator.key", "client.token"].map(|file| read(file).unwrap());
+    assert_eq!(text(&loaded.unwrap().stdout), text(&files.concat()));
 
     // A command for one process issues certificates only if one is missing.
-    let replace = async || ended(&cluster.run("replace 1").await, 1, "has no cluster yet; start it first");
+    let unstarted = format!("{} has no cluster yet; start it first", cluster.data());
+    let replace = async || ended(&cluster.run("replace 1").await, 1, &unstarted);
     replace().await;
     assert_eq!(read("catalog.pem"), certificate);
     start("start").await;
@@ -176,7 +193,10 @@ async fn a_reset_deletes_data_that_no_start_has_used_and_creates_no_directory() 
     let cluster = Stopped::new().await;
     fs::remove_dir_all(cluster.path("run")).unwrap();
     let output = cluster.run("reset").await;
-    assert!(text(&output.stdout).ends_with("; there is no data to delete\n"), "{output:?}");
+    assert_eq!(
+        text(&output.stdout),
+        format!("no cluster is running in {}; there is no data to delete\n", cluster.data())
+    );
     assert!(!cluster.path("run").exists());
 
     fs::create_dir(cluster.path("replica-1")).unwrap();
@@ -184,6 +204,7 @@ async fn a_reset_deletes_data_that_no_start_has_used_and_creates_no_directory() 
     ended(&cluster.run("reset").await, 2, "confirm it with --yes");
     let output = cluster.run("reset --yes").await;
     assert!(output.status.success() && !cluster.path("replica-1").exists(), "{output:?}");
+    assert!(text(&output.stdout).starts_with(&format!("deleted the cluster in {}; ", cluster.data())), "{output:?}");
     assert!(!text(&output.stdout).contains("--secure") && !text(&output.stderr).contains("unset"), "{output:?}");
 }
 

@@ -87,7 +87,8 @@ async fn a_backup_waits_for_a_ready_replica_and_is_described_as_inspect_does() {
     );
     assert_eq!(shown, unpadded(&expected));
     assert_eq!(cluster.plain(&cluster.run("backup inspect file").await.stdout), shown);
-    ended(&cluster.run("backup other inspect file").await, 1, "unexpected file before 'inspect'");
+    let misplaced = "unexpected file before 'inspect'; see 'bazaar backup inspect --help'";
+    cluster.ended(&cluster.run("backup other inspect file").await, 1, misplaced);
 }
 
 #[tokio::test]

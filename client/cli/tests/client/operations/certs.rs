@@ -37,13 +37,18 @@ async fn each_rotation_step_needs_the_one_before_and_can_be_repeated() {
 #[tokio::test]
 async fn an_expired_certificate_fails_the_list_but_not_a_rotation() {
     let cluster = Scripted::start().await;
-    printed(
-        &cluster.run("certs init").await,
-        0,
-        "created a CA, and keys and certificates for frontend, catalog, replica-1, replica-2, replica-3, \
-         operator, monitor",
+    let dir = cluster.path("").canonicalize().unwrap().join("certs");
+    let dir = dir.display();
+    let all = "frontend, catalog, replica-1, replica-2, replica-3, operator, monitor";
+    let created = format!(
+        "created a CA, and keys and certificates for {all}, in {dir}\n\n\
+         Add this to cluster.toml, then restart all processes:\n\n\
+         [tls]\nca = \"{dir}/ca.pem\"\ncertificate = \"{dir}/{{process}}.pem\"\nkey = \"{dir}/{{process}}.key\"\n\n\
+         Move {dir}/ca.key to a safe place"
     );
-    printed(&cluster.run("certs renew --days 1").await, 0, "replaced the keys and certificates of frontend, catalog");
+    printed(&cluster.run("certs init").await, 0, &created);
+    let replaced = format!("replaced the keys and certificates of {all} in {dir}\n");
+    printed(&cluster.run("certs renew --days 1").await, 0, &replaced);
     // A certificate with less than a day left has not expired.
     printed(&cluster.run("certs init").await, 0, "ca.key is here too");
     fs::rename(cluster.path("certs/ca.key"), cluster.path("ca.key")).unwrap();
@@ -56,10 +61,11 @@ async fn an_expired_certificate_fails_the_list_but_not_a_rotation() {
     let expired = pem::encode(&pem::Pem::new("CERTIFICATE", expired.der().to_vec()));
     fs::write(cluster.path("certs/catalog.pem"), &expired).unwrap();
     let output = cluster.run("certs show").await;
-    ended(&output, 1, "catalog.pem has expired; replace it with: ");
+    cluster.ended(&output, 1, "catalog.pem has expired; replace it with: bazaar certs renew --dir ");
     printed(&output, 1, " -1\n");
     fs::write(cluster.path("certs/ca.pem"), &expired).unwrap();
-    ended(&cluster.run("certs show").await, 1, "certs rotate trust");
+    let rotate = "ca.pem has expired; rotate the CA, starting with: bazaar certs rotate trust --dir ";
+    cluster.ended(&cluster.run("certs show").await, 1, rotate);
     ended(&cluster.run("certs rotate trust").await, 0, "continue with the 'sign' step");
 }
 

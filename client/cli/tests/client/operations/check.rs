@@ -6,7 +6,7 @@ use bazaar_protocol::ErrorKind;
 use futures::future::join_all;
 use serde_json::{Value, json};
 
-use super::scripted::{OTHER_CLUSTER, Scripted, unpadded, with};
+use super::scripted::{CLUSTER, OTHER_CLUSTER, Scripted, unpadded, with};
 use crate::support::{closed_port, ended};
 
 /// Runs a check, and returns each failed row as `name: details`. The exit code must agree.
@@ -72,14 +72,19 @@ async fn a_catalog_that_catches_up_passes() {
 #[tokio::test]
 async fn records_of_another_cluster_count_as_lost_orders_only_after_a_restore() {
     let cluster = Scripted::start().await;
-    ended(&cluster.run("check --records records").await, 1, "the file does not exist; create it with: ");
+    let output = cluster.run("check --records records").await;
+    let missing = "cannot read records records: the file does not exist; create it with: bazaar workload --records ";
+    cluster.ended(&output, 1, missing);
+    ended(&output, 1, &format!("--records {}\n", cluster.word("records")));
     let record = json!({
         "number": 1, "name": "BoarCo", "type": "buy", "quantity": 1, "stock_version": 2, "key": "k",
         "cluster_id": OTHER_CLUSTER,
     });
     fs::write(cluster.path("records"), format!("{record}\n")).unwrap();
     let failed = failures(&cluster, "check --records records").await;
-    let foreign = format!("records belong to this cluster: they belong to cluster {OTHER_CLUSTER}");
+    let foreign = format!(
+        "records belong to this cluster: they belong to cluster {OTHER_CLUSTER}, but this is cluster {CLUSTER};"
+    );
     assert!(matches!(&failed[..], [only] if only.starts_with(&foreign)), "{failed:?}");
 
     for id in [OTHER_CLUSTER, "restored-0190000000000abc"] {
@@ -153,7 +158,7 @@ async fn without_a_majority_the_check_compares_what_the_replicas_have_and_does_n
     let end = "[not 2 of 4 replicas]
         PASS digests are equal: abababab at order 2
         FAIL replicas have the same number of orders: replica 1: 3, replica 2: 2; see 'bazaar status'
-        FAIL orders can be read: cannot read the orders after 0 from http://<frontend>: no_quorum";
+        FAIL orders can be read: cannot read the orders after 0 from http://<frontend>: no_quorum; see 'bazaar status'";
     assert!(found.contains(&unpadded(end)), "{found}");
     assert_eq!(cluster.frontend.requests("GET /orders").len(), 1);
 }
@@ -214,4 +219,12 @@ async fn the_check_reads_the_events_after_the_last_order_that_the_replicas_have_
     cluster.fake.state().page_items_max = Some(3);
     assert_eq!(failures(&cluster, "check").await, [""; 0]);
     assert_eq!(cluster.frontend.requests("GET /events").len(), 4);
+}
+
+#[tokio::test]
+async fn the_last_order_of_the_replicas_must_be_among_the_events() {
+    let cluster = Scripted::start().await;
+    set_orders(&cluster, [4; 3]);
+    let failed = failures(&cluster, "check").await;
+    assert!(failed.iter().any(|row| row.starts_with("order numbers have no gaps: ")), "{failed:?}");
 }

@@ -1,8 +1,13 @@
 //! The answers on which the deploy and install scripts rely.
 
-use std::{fs, os::unix::fs::symlink};
+use std::{
+    fs,
+    os::unix::{fs::symlink, process::ExitStatusExt as _},
+    process::ExitStatus,
+};
 
 use bazaar_protocol::ErrorKind;
+use bazaar_runtime::security::auth::tokens::hash;
 use serde_json::json;
 
 use super::scripted::{Scripted, printed};
@@ -14,7 +19,7 @@ async fn a_replica_that_is_down_is_named_and_restarts_first() {
     assert_eq!(text(&cluster.run("deploy silent").await.stderr), "");
     cluster.replica(3).set_down(true);
     printed(&cluster.run("deploy order").await, 0, "replica-3\nreplica-1\nreplica-2\ncatalog\nfrontend\n");
-    let warning = format!("warning: replica-3 at {} does not respond", cluster.replica(3).address());
+    let warning = format!("warning: replica-3 at {} does not respond (status 502", cluster.replica(3).address());
     ended(&cluster.run("deploy silent").await, 0, &warning);
 }
 
@@ -24,7 +29,8 @@ async fn a_step_runs_its_command_if_the_quorum_can_spare_the_replica() {
     ended(&cluster.run("deploy step replica-2").await, 0, "");
     printed(&cluster.run("deploy step replica-2 -- echo restarted").await, 0, "restarted");
     cluster.replica(2).amend("GET /health", json!({"ready": false}));
-    ended(&cluster.run("deploy step replica-2 -- false").await, 1, "false failed for replica-2");
+    let failed = format!("false failed for replica-2 ({})", ExitStatus::from_raw(1 << 8));
+    ended(&cluster.run("deploy step replica-2 -- false").await, 1, &failed);
 }
 
 #[tokio::test]
@@ -52,7 +58,7 @@ async fn a_step_waits_for_the_quorum_before_it_stops_a_replica_and_for_the_proce
     }
     let (_reserved, closed) = closed_port().await;
     cluster.edit_config(&cluster.frontend.address(), &closed.to_string());
-    let warning = format!("warning: frontend at {closed} does not respond");
+    let warning = format!("warning: frontend at {closed} does not respond (refused)");
     ended(&cluster.run(&format!("deploy silent --url http://{closed}")).await, 0, &warning);
 }
 
@@ -62,9 +68,15 @@ async fn a_bundle_replaces_only_an_earlier_one_of_the_same_host() {
     for dir in ["ours", "theirs"] {
         let output = cluster.run(&format!("setup 192.0.2.1 192.0.2.2 --dir {dir}")).await;
         printed(&output, 0, "2 hosts tolerate no more failures than 1.\n\nWrote the bundles. Put your own stocks into");
+        printed(&output, 0, &format!(" into {dir}/operator/stocks.toml now, "));
+        let commands = format!(
+            "\n  {dir}/deploy install stock-bazaar_*.deb\n  bazaar --config {dir}/operator/cluster.toml init\n"
+        );
+        printed(&output, 0, &commands);
+        printed(&output, 0, &format!("Renewals need {dir}/ca.key, "));
     }
     let output = cluster.run("setup --dir theirs --rotate trust").await;
-    printed(&output, 0, "Wrote the bundles. Install them with:\n\n  theirs/deploy install\n");
+    printed(&output, 0, "failures than 1.\n\nWrote the bundles. Install them with:\n\n  theirs/deploy install\n");
     ended(&output, 0, "continue with the 'sign' step");
     // As if the host's files came from another copy of the bundles, with a later change.
     fs::create_dir_all(cluster.path("later/certs")).unwrap();
@@ -126,7 +138,21 @@ async fn a_check_of_the_configuration_includes_the_operator_s_file() {
 async fn only_a_command_that_sends_requests_needs_the_operator_s_credentials() {
     let cluster = Scripted::start().await;
     fs::write(cluster.path("operator.toml"), "tokens = 'secret'").unwrap();
-    ended(&cluster.run("deploy silent").await, 1, "operator.toml: ");
+    for line in ["deploy silent", "deploy order", "deploy step catalog"] {
+        ended(&cluster.run(line).await, 1, "operator.toml: ");
+    }
+    ended(&cluster.run("deploy check bundle installed").await, 0, "");
     printed(&cluster.run("deploy firewall 2").await, 0, "tcp dport");
     printed(&cluster.run("completions fish --output json").await, 0, r#""name": "fish""#);
+}
+
+#[tokio::test]
+async fn a_new_token_is_shown_once_and_followed_by_the_entry_with_its_hash() {
+    let cluster = Scripted::start().await;
+    let shown = text(&cluster.run("tokens new till-1 --scope trade").await.stdout);
+    let token = shown.lines().next().unwrap();
+    let digits = token.strip_prefix("bazaar_").unwrap();
+    assert!(digits.len() == 64 && digits.bytes().all(|byte| byte.is_ascii_hexdigit()), "{token}");
+    let entry = format!(":\n\n[[token]]\nname = \"till-1\"\nhash = \"{}\"\nscopes = [\"trade\"]\n", hash(token));
+    assert!(shown.ends_with(&entry) && shown.matches(token).count() == 1, "{shown}");
 }

@@ -24,7 +24,9 @@ async fn the_log_is_unavailable_if_no_replica_responds() {
     let cluster = Scripted::start().await;
     cluster.replicas.iter().for_each(|it| it.set_down(true));
     for line in ["log", "log --follow"] {
-        ended(&cluster.run(line).await, 3, "no replica that was asked is responding (replica 1: ");
+        let output = cluster.run(line).await;
+        ended(&output, 3, "no replica that was asked is responding (replica 1: status 502");
+        cluster.ended(&output, 3, "); see 'bazaar status'");
     }
 }
 
@@ -69,7 +71,7 @@ async fn following_outlasts_an_outage_of_all_replicas_and_ends_with_its_reader()
     let looks = || cluster.replica(2).requests("GET /health").len();
     let before = looks();
     until(|| looks() >= before + 2).await;
-    for note in ["replica 1 is not responding (", "no replica is responding; waiting"] {
+    for note in ["replica 1 is not responding (status 502", "no replica is responding; waiting"] {
         assert_eq!(notes().matches(note).count(), 1, "{}", notes());
     }
     cluster.replica(1).reply("GET /admin/log", [page([9])]);
@@ -174,4 +176,13 @@ async fn following_names_the_replica_in_json_the_state_in_csv_and_a_gap_of_one_e
     assert_eq!(follow("csv").await, "index,term,state,kind,content\n8,5,committed,blank,\n");
     let line: Value = serde_json::from_str(&follow("json").await).unwrap();
     assert_eq!([&line["replica"], &line["index"], &line["term"]], [1, 8, 5]);
+}
+
+#[tokio::test]
+async fn the_last_replica_is_asked_about_an_entry_too() {
+    let cluster = with_nine_entries().await;
+    let entry = json!({"index": 9, "term": 5, "committed": false, "kind": "blank"});
+    cluster.replica(1).reply("GET /admin/log", [Ok(json!([entry]))]);
+    cluster.replica(3).reply("GET /admin/raft", [raft(CLUSTER, &[(5, 1)])]);
+    printed(&cluster.run("log --limit 1 --output csv").await, 0, "\n9,5,committed,blank,");
 }

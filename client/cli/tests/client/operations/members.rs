@@ -13,13 +13,18 @@ use crate::support::ended;
 #[tokio::test]
 async fn an_unsafe_change_is_not_sent() {
     type Case = (&'static str, fn(&Scripted), i32, &'static str);
-    let cases: [Case; 5] = [
-        ("members add 3", |it| it.wipe(3), 1, "replica 3 is already a member; if it lost its data, run: "),
+    let cases: [Case; 6] = [
+        (
+            "members add 3",
+            |it| it.wipe(3),
+            1,
+            "replica 3 is already a member; if it lost its data, run: bazaar members replace 3\n",
+        ),
         (
             "members replace 3",
             |it| it.replica(1).reply("GET /admin/members", [Ok(members([it.voter(1), it.voter(2)]))]),
             1,
-            "replica 3 is not a member; add it with: ",
+            "replica 3 is not a member; add it with: bazaar members add 3\n",
         ),
         // Its data directory is not the one that votes, but it is not empty either.
         (
@@ -29,12 +34,18 @@ async fn an_unsafe_change_is_not_sent() {
             "replica 3 still has its data",
         ),
         ("members replace 3", |it| it.replica(3).set_down(true), 3, "start it with an empty data directory first"),
-        ("finalize", |it| it.catalog.set_down(true), 5, "cannot finalize the upgrade unless the cluster is healthy"),
+        ("members replace 2", |it| it.replica(2).set_down(true), 3, "error: replica 2 is not responding (status 502"),
+        (
+            "finalize",
+            |it| it.catalog.set_down(true),
+            5,
+            "cannot finalize the upgrade unless the cluster is healthy. Degraded: ",
+        ),
     ];
     join_all(cases.map(async |(line, arrange, code, reason)| {
         let cluster = Scripted::start().await;
         arrange(&cluster);
-        ended(&cluster.run(line).await, code, reason);
+        cluster.ended(&cluster.run(line).await, code, reason);
         cluster.assert_unchanged();
     }))
     .await;

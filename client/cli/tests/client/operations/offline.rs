@@ -65,6 +65,7 @@ fn a_stopped_log_with_unreadable_parts_is_shown_and_fails() {
         let output = run("read-log", &found, "log --data one");
         printed(&output, 1, shown);
         ended(&output, 1, reason);
+        assert_eq!(text(&output.stderr).ends_with(" members replace --help'\n"), shown == "UNREADABLE");
     }
 }
 

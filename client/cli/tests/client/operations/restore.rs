@@ -31,7 +31,7 @@ async fn an_unsafe_restore_sends_nothing_even_with_consent() {
             1,
             |it| it.replicas[1..].iter().for_each(|replica| replica.set_down(true)),
             3,
-            "needs a majority of the replicas (replica 2: ",
+            "needs a majority of the replicas (replica 2: status 502",
         ),
         (
             1,
@@ -54,9 +54,15 @@ async fn an_unsafe_restore_sends_nothing_even_with_consent() {
             2,
             |it| it.replica(2).amend("GET /health", json!({"binary_version": 1})),
             5,
-            "too new for the release of replica 2; install 7.8.9 or later",
+            "the backup has cluster version 2; it is too new for the release of replica 2; install 7.8.9 or later",
         ),
-        (2, |_| {}, 5, "this cluster has version 1, so the restore would finalize an upgrade"),
+        (
+            2,
+            |_| {},
+            5,
+            "this cluster has version 1, so the restore would finalize an upgrade; choose an earlier backup, \
+             or give up the way back first with: bazaar finalize",
+        ),
         (
             2,
             |it| {
@@ -73,7 +79,7 @@ async fn an_unsafe_restore_sends_nothing_even_with_consent() {
         let cluster = Scripted::start().await;
         write_backup(&cluster, version);
         arrange(&cluster);
-        ended(&cluster.run(&with_consent()).await, code, reason);
+        cluster.ended(&cluster.run(&with_consent()).await, code, reason);
         cluster.assert_unchanged();
     }))
     .await;
@@ -120,8 +126,10 @@ async fn no_replica_switches_while_a_running_one_lacks_the_backup() {
 
 #[tokio::test]
 async fn the_others_keep_running_if_the_first_replica_does_not_switch() {
+    let unfinished = "the restore is not finished: cannot switch replica 3: overloaded; see 'bazaar status', and run \
+                      this command again";
     let cases = [
-        (ErrorKind::Overloaded, 3, "the restore is not finished: cannot switch replica 3: overloaded", 5),
+        (ErrorKind::Overloaded, 3, unfinished, 5),
         (ErrorKind::Forbidden, 5, "error: cannot switch replica 3: not permitted", 1),
     ];
     join_all(cases.map(async |(kind, code, reason, attempts)| {
@@ -129,7 +137,7 @@ async fn the_others_keep_running_if_the_first_replica_does_not_switch() {
         let upload = json!({"upload": {"backup": write_backup(&cluster, 1), "incarnation": 8}});
         cluster.replicas.iter().for_each(|it| it.amend("GET /admin/restore", upload.clone()));
         cluster.replica(3).reply(&format!("POST {RESTORE_PATH}"), [Err(kind)]);
-        ended(&cluster.run(&with_consent()).await, code, reason);
+        cluster.ended(&cluster.run(&with_consent()).await, code, reason);
         assert_eq!(cluster.replicas.each_ref().map(|it| it.posted(RESTORE_PATH).len()), [0, 0, attempts]);
     }))
     .await;
@@ -177,7 +185,9 @@ async fn the_request_for_consent_says_what_would_be_lost_and_how_to_save_it() {
 
 #[tokio::test]
 async fn a_replica_that_refuses_the_upload_ends_the_restore() {
-    for (kind, code) in [(ErrorKind::InvalidRequest, 1), (ErrorKind::Forbidden, 5)] {
+    for (kind, code, why) in
+        [(ErrorKind::InvalidRequest, 1, "invalid_request"), (ErrorKind::Forbidden, 5, "not permitted")]
+    {
         let cluster = Scripted::start().await;
         let upload = json!({"upload": {"backup": write_backup(&cluster, 1), "incarnation": 8}});
         cluster.replicas.iter().for_each(|it| it.amend("GET /admin/restore", upload.clone()));
@@ -185,8 +195,20 @@ async fn a_replica_that_refuses_the_upload_ends_the_restore() {
         let view = json!({"id": 2, "cluster_id": CLUSTER, "upload": {"backup": "another", "incarnation": 8}});
         cluster.replica(2).reply("GET /admin/restore", [Err(ErrorKind::Internal), Ok(view)]);
         cluster.replica(2).reply(&format!("POST {UPLOAD_PATH}"), [Err(kind)]);
-        let reason = "cannot restore backup, and no replica has stopped: replica 2 refused the backup: ";
-        ended(&cluster.run(&with_consent()).await, code, reason);
+        let reason = format!("cannot restore backup, and no replica has stopped: replica 2 refused the backup: {why}");
+        ended(&cluster.run(&with_consent()).await, code, &reason);
         assert!(cluster.replicas.iter().all(|it| it.posted(RESTORE_PATH).is_empty()));
     }
+}
+
+#[tokio::test]
+async fn empty_replicas_that_all_respond_may_take_a_newer_backup() {
+    let cluster = Scripted::start().await;
+    write_backup(&cluster, 2);
+    for id in 1..=3 {
+        cluster.wipe(id);
+        cluster.replica(id).amend("GET /health", json!({"expected_cluster_id": CLUSTER}));
+        cluster.replica(id).reply(&format!("POST {UPLOAD_PATH}"), [Err(ErrorKind::InvalidRequest)]);
+    }
+    ended(&cluster.run("restore backup").await, 1, "refused the backup: invalid_request");
 }

@@ -25,7 +25,7 @@ use tokio::{net::TcpListener, process::Command};
 
 use crate::{
     fake::Fake,
-    support::{command, in_time},
+    support::{command, ended, in_time},
 };
 
 pub(super) const CLUSTER: &str = "bazaar-00000000000000aa";
@@ -229,6 +229,11 @@ impl Scripted {
         self.directory.path().join(name)
     }
 
+    /// The same file as a hint names it.
+    pub(super) fn word(&self, name: &str) -> String {
+        shell_word(self.directory.path().canonicalize().unwrap().join(name).to_str().unwrap())
+    }
+
     pub(super) fn edit_config(&self, from: &str, to: &str) {
         let path = self.path("cluster.toml");
         fs::write(&path, fs::read_to_string(&path).unwrap().replace(from, to)).unwrap();
@@ -251,6 +256,12 @@ impl Scripted {
         }
         let lines = text.lines().filter(|line| !line.starts_with("waiting for "));
         unpadded(&Vec::from_iter(lines).join("\n"))
+    }
+
+    /// Like [`ended`], but `hint` is a part of the [plain](Self::plain) text.
+    #[track_caller]
+    pub(super) fn ended(&self, output: &Output, code: i32, hint: &str) {
+        ended(&Output { stderr: (self.plain(&output.stderr) + "\n").into(), ..output.clone() }, code, hint);
     }
 
     pub(super) fn command(&self, line: &str) -> Command {

@@ -20,6 +20,7 @@ async fn no_replica_begins_a_cluster_unless_all_have_stored_the_plan() {
         let output = cluster.run(&format!("init --wait-s {wait_s}")).await;
         ended(&output, code, "cannot create the cluster: replica 2: ");
         ended(&output, code, kind.as_str());
+        assert_eq!(cluster.plain(&output.stderr).ends_with("then run this command again"), code == 3, "{output:?}");
         assert_eq!(cluster.replicas.each_ref().map(|it| it.posted("/admin/bootstrap").len()), [1; 3]);
     }
 }
@@ -115,7 +116,8 @@ async fn only_a_quorum_decides_between_the_clusters_of_the_replicas() {
     printed(&cluster.run("init --wait-s 0").await, 0, &format!("cluster {CLUSTER} already exists"));
     cluster.replica(2).set_down(true);
     let output = cluster.run("init --wait-s 0").await;
-    ended(&output, 3, "cannot create the cluster: the replicas belong to different clusters");
+    let clusters = format!("the replicas belong to different clusters, {OTHER_CLUSTER} and {CLUSTER}; ");
+    ended(&output, 3, &format!("cannot create the cluster: {clusters}"));
     ended(&output, 3, "hint: start replica-2");
 }
 
@@ -123,10 +125,11 @@ async fn only_a_quorum_decides_between_the_clusters_of_the_replicas() {
 async fn with_a_bundle_a_new_cluster_must_have_a_ready_frontend() {
     let new = with_empty_replicas().await;
     let existing = Scripted::start().await;
-    for (cluster, code, reason) in [(new, 3, "the cluster exists but cannot accept trades yet"), (existing, 0, "")] {
+    let unready = "the cluster exists but cannot accept trades yet (see 'bazaar status')";
+    for (cluster, code, reason) in [(new, 3, unready), (existing, 0, "")] {
         fs::write(cluster.path("operator.toml"), "").unwrap();
         cluster.frontend.reply("GET /readyz", [Err(ErrorKind::NoLeader)]);
-        ended(&cluster.run("init --wait-s 0").await, code, reason);
+        cluster.ended(&cluster.run("init --wait-s 0").await, code, reason);
     }
 }
 
@@ -138,6 +141,9 @@ async fn a_probe_of_one_process_says_nothing_about_the_cluster() {
     cluster.frontend.reply("GET /readyz", [Err(ErrorKind::NoLeader)]);
     let report: Value = serde_json::from_slice(&cluster.run("ready --live --output json").await.stdout).unwrap();
     assert_eq!(report, json!({"url": url, "ready": null}));
+    printed(&cluster.run("ready --live").await, 0, &format!("{url} is live\n"));
+    cluster.frontend.reply("GET /readyz", [Ok(json!({}))]);
+    printed(&cluster.run("ready").await, 0, &format!("{url} is ready\n"));
     cluster.frontend.set_down(true);
     for (line, explains) in [("ready", true), ("ready --live", false), (&format!("ready {url}"), false)] {
         let output = cluster.run(line).await;

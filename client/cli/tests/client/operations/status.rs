@@ -138,6 +138,9 @@ async fn a_stopped_process_is_named_with_the_way_to_start_it() {
     assert_eq!(column(&found["frontends"], "address"), json!(["<frontend>", frontend]));
     assert_eq!(found["silent"], json!(["catalog", "frontend-2"]));
     assert_eq!(found["next_steps"], json!(["start catalog, frontend-2 by hand, as before"]));
+    assert_eq!(found["catalog"], "refused", "{found}");
+    let table = cluster.plain(&cluster.run("status").await.stdout);
+    assert!(table.contains(&format!("\ncatalog down - - - {catalog}\n")), "{table}");
 
     // With no replica running, 'bazaar cluster' cannot start a second cluster by mistake.
     cluster.replicas.iter().for_each(|it| it.set_down(true));
@@ -338,4 +341,13 @@ async fn status_knows_that_a_frontend_trades_without_the_catalog_but_not_without
         cluster.frontend.reply("GET /readyz", [Err(kind)]);
         printed(&cluster.run("status").await, code, verdict);
     }
+}
+
+#[tokio::test]
+async fn the_history_of_a_restored_cluster_is_complete_only_since_the_restore() {
+    let cluster = Scripted::start().await;
+    let restored = json!({"cluster_id": format!("restored-{:011x}00abc", 9_250)});
+    cluster.replicas.iter().for_each(|it| it.amend("GET /health", restored.clone()));
+    cluster.replica(2).reply("GET /admin/events", [Ok(json!([RaftEvent::new(5_000, 7, EventDetails::QuorumLost)]))]);
+    assert_eq!(report(&cluster, "status --history").await["complete_since"], "1970-01-01T00:00:09.250Z");
 }

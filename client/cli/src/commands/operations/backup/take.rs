@@ -354,7 +354,7 @@ mod tests {
         // This file accepts every write, but cannot be synced.
         draft.output = File::options().write(true).open("/dev/null").unwrap();
         let error = draft.fill(&archive()[..]).unwrap_err().to_string();
-        assert!(error.starts_with("cannot sync"), "{error}");
+        assert_eq!(error, format!("cannot sync {}", directory.path().join("backup").display()));
         assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0);
     }
 
@@ -368,6 +368,7 @@ mod tests {
         let huge = Archive::new(&manifest, SnapshotDir { path: source.path().to_owned() }).unwrap();
         let error = DraftFile::begin(&directory.path().join("backup")).unwrap().fill(huge).unwrap_err().to_string();
         assert!(error.ends_with("; delete old backups, or choose another disk"), "{error}");
+        assert!(error.starts_with("not enough free space: "), "{error}");
         assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0);
     }
 
@@ -418,7 +419,8 @@ mod tests {
         let file = directory.path().join("backup");
         let draft = DraftFile::begin(&file).unwrap();
         (&draft.output).write_all(b"begun").unwrap();
-        assert!(DraftFile::begin(&file).unwrap_err().to_string().contains("another backup is being written"));
+        let busy = format!("another backup is being written to {}.partial", file.display());
+        assert_eq!(DraftFile::begin(&file).unwrap_err().to_string(), busy);
         assert_eq!(fs::read(&draft.partial).unwrap(), b"begun");
         let error = draft.fill(&b"manifest.json"[..]).unwrap_err();
         assert_eq!(error.to_string(), "truncated: the file ends in the manifest");
@@ -426,7 +428,8 @@ mod tests {
         let draft = DraftFile::begin(&file).unwrap();
         fs::write(&file, "letters").unwrap();
         assert!(draft.fill(&archive()[..]).unwrap_err().to_string().contains("already exists"));
-        assert!(DraftFile::begin(&file).unwrap_err().to_string().contains("already exists"));
+        let taken = format!("{} already exists; choose another file", file.display());
+        assert_eq!(DraftFile::begin(&file).unwrap_err().to_string(), taken);
         assert_eq!(fs::read(&file).unwrap(), b"letters");
     }
 }

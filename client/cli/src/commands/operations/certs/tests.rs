@@ -58,7 +58,7 @@ fn keys_are_private_and_nothing_is_overwritten() {
     assert_eq!([mode(""), mode("ca.pem"), mode("catalog.pem")], [0o755, 0o644, 0o644].map(|it| it & mode("plain")));
     let before = std::fs::read(certs.join("replica-1.key")).unwrap();
     let refused = format!("{:#}", initialised(dir.path()).unwrap_err());
-    assert!(refused.contains("already has a CA"), "{refused}");
+    assert!(refused.starts_with(&format!("{} already has a CA", certs.display())), "{refused}");
     assert_eq!(std::fs::read(certs.join("replica-1.key")).unwrap(), before);
 }
 
@@ -126,6 +126,8 @@ fn new_certificates_can_be_loaded_and_show_when_they_expire() {
     let days = |name: &str| shown.certificates.iter().find(|row| row.file == name).unwrap().days_left;
     assert_eq!((days("operator.pem"), days("ca.pem")), (89, 3_649), "the last day has begun");
     assert!(shown.has_ca_key);
+    let later = show::read(&certs, std::time::SystemTime::now() + std::time::Duration::from_secs(185 * 12 * 3_600));
+    assert_eq!(later.unwrap().certificates.last().unwrap().days_left, -3, "it expired two and a half days before");
     let pem = pem::parse(std::fs::read(certs.join(&shown.certificates[0].file)).unwrap()).unwrap();
     let not_after = x509_parser::parse_x509_certificate(pem.contents()).unwrap().1.validity().not_after;
     assert_eq!(shown.certificates[0].not_after_unix_s, not_after.timestamp() as u64);
@@ -183,7 +185,10 @@ fn renewed_certificates_keep_their_hosts_and_get_new_ones() {
     assert_eq!(names("replica-1"), format!("{before} shop.example"));
     std::fs::write(certs.join("catalog.pem"), "no certificate").unwrap();
     let corrupt = renew(&config, &with(&[])).unwrap_err();
-    assert!(format!("{corrupt:#}").contains("no certificate in"), "{corrupt:#}");
+    assert!(
+        format!("{corrupt:#}").contains(&format!("no certificate in {}", certs.join("catalog.pem").display())),
+        "{corrupt:#}"
+    );
 }
 
 /// Connects to a catalog with these files. Returns the client that the catalog sees.
@@ -212,6 +217,15 @@ fn hints_name_the_directory_of_the_failed_command() {
     std::fs::create_dir(&certs).unwrap();
     let empty = show::read(&certs, std::time::SystemTime::now()).unwrap_err();
     let without_ca = renew(&ClusterConfig::parse(CONFIG).unwrap(), &arguments(dir.path())).unwrap_err();
+    assert!(empty.to_string().starts_with(&format!("no certificates in {}; ", certs.display())), "{empty}");
+    let key = certs.join(CA_KEY);
+    let unreadable = format!(
+        "cannot read the CA's key {}: {}; put it back for this command, renew bundles with {},",
+        key.display(),
+        std::fs::read(&key).unwrap_err(),
+        hint::quoted("setup")
+    );
+    assert!(without_ca.to_string().starts_with(&unreadable), "{without_ca}");
     initialised(dir.path()).unwrap();
     for error in [empty, without_ca, initialised(dir.path()).unwrap_err()] {
         assert!(error.to_string().ends_with(&format!("--dir {}", hint::path_word(&certs))), "{error}");

@@ -53,14 +53,18 @@ mod tests {
 
     #[test]
     fn an_acknowledged_order_that_is_missing_or_differs_is_found() {
-        let passes = |number, side| {
+        let verdict = |number, side| {
             let OrderView { number, name, side, quantity, stock_version, key, .. } = order(number, side);
             let record = Record { number, name, side, quantity, stock_version, key };
             let mut acknowledged = Acknowledged::new([(number, record)].into());
             (1..=2).for_each(|number| acknowledged.take(&order(number, "buy")));
-            acknowledged.row().unwrap().passed
+            let row = acknowledged.row().unwrap();
+            (row.passed, row.details)
         };
-        assert_eq!([passes(2, "buy"), passes(3, "buy"), passes(2, "sell")], [true, false, false]);
+        assert_eq!(verdict(2, "buy"), (true, "all 1 exist unchanged".into()));
+        assert_eq!(verdict(3, "buy"), (false, "missing: number 3: buy 3 BoarCo at version 4 under key k3".into()));
+        let [sold, bought] = ["sell", "buy"].map(|side| format!("number 2: {side} 3 BoarCo at version 3 under key k2"));
+        assert_eq!(verdict(2, "sell"), (false, format!("order 2 was acknowledged as {sold}, but is {bought}")));
     }
 
     #[test]

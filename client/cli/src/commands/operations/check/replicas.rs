@@ -144,11 +144,23 @@ mod tests {
 
     #[test]
     fn a_different_or_missing_digest_fails() {
-        let row = |digests: &[(ReplicaId, Result<DigestView, Failure>)]| compare_digests(7, digests).passed;
-        assert!(row(&[(1, view(7, "ab")), (2, view(7, "ab")), (3, view(7, "ab"))]));
-        assert!(!row(&[(1, view(7, "ab")), (2, view(7, "ab")), (3, view(7, "cd"))]));
-        assert!(!row(&[(1, view(7, "ab")), (2, view(6, "ab"))]));
-        assert!(!row(&[(1, view(7, "ab")), (2, Err(Failure::Timeout))]));
+        let problem = |digests: &[(ReplicaId, Result<DigestView, Failure>)]| {
+            let row = compare_digests(7, digests);
+            (!row.passed).then_some(row.details)
+        };
+        assert_eq!(problem(&[(1, view(7, "ab")), (2, view(7, "ab")), (3, view(7, "ab"))]), None);
+        assert_eq!(
+            problem(&[(1, view(7, "ab")), (2, view(7, "ab")), (3, view(7, "cd"))]).unwrap(),
+            "the digests up to order 7 differ (replica 1: ab, replica 2: ab, replica 3: cd)"
+        );
+        assert_eq!(
+            problem(&[(1, view(7, "ab")), (2, view(6, "ab"))]).unwrap(),
+            "replica 2 returned a digest up to order 6, not 7"
+        );
+        assert_eq!(
+            problem(&[(1, view(7, "ab")), (2, Err(Failure::Timeout))]).unwrap(),
+            format!("cannot read the digest of replica 2: {}", Failure::Timeout)
+        );
     }
 
     #[test]

@@ -147,21 +147,28 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let path = |name: &str| root.path().join(name);
         std::os::unix::fs::symlink("loop", path("loop")).unwrap();
-        assert!(DirectoryMove::prepare(&path("loop")).unwrap_err().to_string().starts_with("cannot read"));
+        let error = DirectoryMove::prepare(&path("loop")).unwrap_err();
+        assert_eq!(error.to_string(), format!("cannot read {}", path("loop").display()));
         // With its suffix, the name is too long for a file.
         let long = path(&"r".repeat(250));
         fs::create_dir(&long).unwrap();
-        assert!(DirectoryMove::prepare(&long).unwrap_err().to_string().starts_with("cannot create"));
+        let error = DirectoryMove::prepare(&long).unwrap_err();
+        assert_eq!(error.to_string(), format!("cannot create {}.replaced-1", long.canonicalize().unwrap().display()));
 
         fs::create_dir(path("replica-3")).unwrap();
         let prepared = DirectoryMove::prepare(&path("replica-3")).unwrap().unwrap();
         fs::write(path("replica-3.replaced-1/in the way"), "").unwrap();
-        assert!(prepared.run().unwrap_err().to_string().starts_with("cannot move"));
+        let real = path("replica-3").canonicalize().unwrap();
+        assert_eq!(
+            prepared.run().unwrap_err().to_string(),
+            format!("cannot move {0} to {0}.replaced-1", real.display())
+        );
     }
 
     #[test]
     fn a_mount_point_is_rejected_before_anything_changes() {
         let error = DirectoryMove::prepare(Path::new("/dev")).unwrap_err().to_string();
-        assert!(error.contains("mount point"), "{error}");
+        assert!(error.starts_with("cannot rename /dev because it is a mount point"), "{error}");
+        assert!(error.ends_with(&hint::quoted("members replace")), "{error}");
     }
 }

@@ -188,11 +188,17 @@ mod tests {
 
     #[test]
     fn no_cluster_is_created_while_a_replica_is_silent() {
-        let action = action([Ok(waiting(1)), Ok(waiting(2)), Err(Failure::Refused(String::new()))]);
-        assert!(
-            matches!(&action, InitAction::Wait(why) if why.contains("replica 3 is not responding at o3:3")),
-            "{action:?}"
-        );
+        let failure = Failure::Refused(String::new());
+        let why = format!("replica 3 is not responding at o3:3 ({failure})");
+        assert_eq!(action([Ok(waiting(1)), Ok(waiting(2)), Err(failure)]), InitAction::Wait(why));
+    }
+
+    #[test]
+    fn no_cluster_is_created_where_another_has_run() {
+        let reminded = BootstrapView { expected_cluster_id: Some("old".parse().unwrap()), ..waiting(2) };
+        let why = "the replicas are empty, but cluster old has run here, and a new one would sell its stocks again";
+        let expected = InitAction::Refuse(format!("{why}; {LOST_CLUSTER_HINT}"));
+        assert_eq!(action([Ok(waiting(1)), Ok(reminded), Ok(waiting(3))]), expected);
     }
 
     #[test]
@@ -230,7 +236,8 @@ mod tests {
         let cluster_id: ClusterId = "c".parse().unwrap();
         let found = choose(&replicas(), &views, Some(&cluster_id));
         assert_eq!(found, InitAction::Finish { cluster_id, unfinished: None, outsiders: vec![1] });
-        assert!(matches!(action([Ok(waiting(1)), Ok(waiting(3)), Ok(waiting(2))]), InitAction::Fail(_)));
+        let why = "address o2:3 belongs to replica 3, not replica 2; correct the configuration";
+        assert_eq!(action([Ok(waiting(1)), Ok(waiting(3)), Ok(waiting(2))]), InitAction::Fail(why.into()));
     }
 
     #[test]

@@ -87,7 +87,8 @@ fn later_runs_apply_changes_and_keep_all_secrets() {
     run_in(&dir, "a b c").unwrap();
     let all = contents(dir.path());
     let mut before = secrets(&dir);
-    assert!(run_in(&dir, "a b d").unwrap_err().to_string().contains("already exists"));
+    let exists = format!("already exists; edit it and run {} without hosts", hint::quoted("setup"));
+    assert!(run_in(&dir, "a b d").unwrap_err().to_string().contains(&exists));
     assert_eq!(contents(dir.path()), all);
 
     edit(&dir, CONFIG, "\"c:", "\"d:");
@@ -109,15 +110,15 @@ fn invalid_arguments_write_nothing() {
         ("", "does not exist; specify the hosts"),
         ("a A", "two hosts are called a"),
         ("a=p b=p", "two hosts are called p"),
-        ("a:80", no_host),
+        ("a:80", "expected a host name or an IP address, without user or port, got 'a:80'"),
         ("root@a", no_host),
         ("a,b", no_host),
-        ("0.0.0.0", "is not a unicast address"),
+        ("0.0.0.0", "0.0.0.0 is not a unicast address"),
         ("224.0.0.1", "is not a unicast address"),
         ("10.0.0.256", no_host),
         ("a=", no_host),
         ("a'b", no_host),
-        ("a --allow 10.0.0.0/33", "expected an IP address or a network"),
+        ("a --allow 10.0.0.0/33", "expected an IP address or a network, such as 10.0.0.0/24, got '10.0.0.0/33'"),
     ] {
         let error = run_in(&dir, arguments).unwrap_err().to_string();
         assert!(error.contains(reason), "{arguments}: {error}");
@@ -127,24 +128,25 @@ fn invalid_arguments_write_nothing() {
 
 #[test]
 fn invalid_edits_are_named_and_change_no_bundle() {
-    for (file, from, to) in [
-        (CONFIG, "b:16016", "d:16016"),
-        (CONFIG, "b:16026", "d:16026"),
-        (CONFIG, "b:160", "c:170"),
-        (CONFIG, "\"c:", "\"224.0.0.1:"),
-        (CONFIG, "a:8087", "d:8087"),
-        (OPERATOR_FILE, "\"p\"", "\"P\""),
-        (OPERATOR_FILE, "\"a\"", "\"d\""),
-        (OPERATOR_FILE, "10.0.0.9", "'; reboot"),
-        (TOKENS, "admin", "root"),
-        (STOCKS, "price", "cost"),
+    for (file, from, to, reason) in [
+        (CONFIG, "b:16016", "d:16016", "replica 2: service, peers and admin have different hosts"),
+        (CONFIG, "b:16026", "d:16026", "replica 2: service, peers and admin have different hosts"),
+        (CONFIG, "b:160", "c:170", "2 replicas are on c;"),
+        (CONFIG, "\"c:", "\"224.0.0.1:", "replica 3: 224.0.0.1 is not a unicast address"),
+        (CONFIG, "a:8087", "d:8087", "catalog.service: expected a replica's host, got d"),
+        (OPERATOR_FILE, "\"p\"", "\"P\"", "public: write P as p"),
+        (OPERATOR_FILE, "\"a\"", "\"d\"", "public: expected a replica's host, got d"),
+        (OPERATOR_FILE, "10.0.0.9", "'; reboot", "allow: expected an IP address or a network"),
+        (TOKENS, "admin", "root", "root"),
+        (STOCKS, "price", "cost", "cost"),
     ] {
         let dir = TempDir::new().unwrap();
         run_in(&dir, "a=p b c --allow 10.0.0.9").unwrap();
         edit(&dir, file, from, to);
         let before = contents(dir.path());
         for arguments in ["", "--rotate trust"] {
-            assert!(run_in(&dir, arguments).unwrap_err().to_string().ends_with(file), "{to}");
+            let error = run_in(&dir, arguments).unwrap_err();
+            assert!(error.to_string().ends_with(file) && format!("{error:#}").contains(reason), "{to}: {error:#}");
         }
         assert_eq!(contents(dir.path()), before);
     }
@@ -158,7 +160,8 @@ fn a_setup_can_be_repeated_but_not_with_the_key_of_another_ca() {
     assert!(run_in(&dir, "a b c --allow 10.0.0.9").unwrap_err().to_string().contains("already exists"));
     fs::write(dir.path().join(CA_KEY), Issuer::new().unwrap().key_pem()).unwrap();
     let before = contents(dir.path());
-    assert!(run_in(&dir, "").unwrap_err().to_string().contains("is not the key of a CA"));
+    let foreign = format!("ca.key is not the key of a CA in {},", dir.path().join("operator/certs/ca.pem").display());
+    assert!(run_in(&dir, "").unwrap_err().to_string().contains(&foreign));
     assert_eq!(contents(dir.path()), before);
 }
 
@@ -183,7 +186,12 @@ fn each_bundle_says_where_its_host_listens_and_what_it_runs() {
         let settings = format!("id='{id}'\ncatalog='{catalog}'\nallow='10.0.0.9/32 fd00::/128'\n");
         assert!(read(&dir, &format!("host-{id}/install")).contains(&settings), "{id}");
     }
-    assert!(names_of_file(&dir.path().join("host-2/certs/frontend.pem")).unwrap().contains("shop.example"));
+    assert_eq!(
+        Vec::from_iter(names_of_file(&dir.path().join("host-2/certs/frontend.pem")).unwrap()),
+        ["10.0.0.2", "127.0.0.1", "::1", "b.example", "frontend.bazaar.internal", "localhost", "shop.example"]
+    );
+    let named = "# The certificates are for 10.0.0.2 and b.example.\n";
+    assert!(read(&dir, &format!("host-2/{LISTEN_ENVIRONMENT}")).starts_with(named));
     assert_eq!(read(&dir, "monitor/certs/ca.pem"), read(&dir, "operator/certs/ca.pem"));
     assert_ne!(dir.path().join(DEPLOY).metadata().unwrap().permissions().mode() & 0o100, 0);
     // A plain directory shows what the umask permits.

@@ -44,6 +44,10 @@ async fn a_start_waits_until_the_cluster_trades_and_says_where_to_find_it() {
     printed(&output, 0, "some stocks in the stocks file are not listed");
     let stdout = text(&output.stdout);
     assert!(!stdout.contains("dashboard") && stdout.matches("bazaar stocks add New").count() == 10, "{stdout}");
+
+    // The last stock of the file counts too.
+    fs::write(local.scripted.path("stocks.toml"), "[[stock]]\nname = 'Last'\nprice = 1\nquantity = 1\n").unwrap();
+    printed(&local.run("cluster start").await, 0, "bazaar stocks add Last");
 }
 
 #[tokio::test]
@@ -125,7 +129,10 @@ async fn a_start_refuses_to_mix_processes_with_and_without_tls() {
     label["config_text"] = json!(with_tls);
     local.start(label).await;
     let refused = "[tls] was added or removed; restart all processes with: ";
-    ended(&local.run("cluster start").await, 1, refused);
+    let output = local.run("cluster start").await;
+    ended(&output, 1, refused);
+    ended(&output, 1, "has changed since frontend started; apply the change with: ");
+    assert_eq!(text(&output.stderr).matches(" cluster restart --").count(), 2, "{output:?}");
 
     local.children.pop().unwrap().kill().await.unwrap();
     ended(&local.run("certs init --dir certs").await, 0, "");

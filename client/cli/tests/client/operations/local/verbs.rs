@@ -73,7 +73,9 @@ async fn a_replica_that_was_started_by_hand_keeps_its_data() {
     assert!(local.alive() == [true] && local.data.join("replica-2/BAZAAR").exists());
     // Another program has its port.
     local.scripted.replica(2).set_down(true);
-    printed(&local.run("cluster stop 2").await, 0, "replica-2 is not running; nothing changed");
+    let output = local.run("cluster stop 2").await;
+    printed(&output, 0, "replica-2 is not running; nothing changed");
+    assert!(!text(&output.stderr).contains("hint: "), "{output:?}");
     // Another local cluster has its port.
     let mut label = local.label("replica-3");
     (label["data"], label["data_inode"]) = (json!(local.data.with_file_name("other")), json!(0));
@@ -90,7 +92,7 @@ async fn what_responds_at_the_addresses_of_a_stopped_cluster_is_its_own_only_if_
     local
         .listens("frontend", &format!("public {}\nadmin {}", local.scripted.fake.address, local.config.frontend.admin));
     local.scripted.catalog.reply("GET /readyz", [Err(ErrorKind::NoLeader)]);
-    printed(&local.run("cluster stop").await, 0, "no cluster is running in ");
+    printed(&local.run("cluster stop").await, 0, &format!("no cluster is running in {}\n", local.data.display()));
     local.scripted.frontend.reply("GET /readyz", [Err(ErrorKind::NoLeader)]);
     ended(&local.run("cluster stop").await, 1, "has started (0); frontend is running (pid ");
 }
@@ -102,8 +104,9 @@ async fn a_replacement_ends_if_its_replica_exits_and_continues_once_that_is_empt
     allow_replacement(&local);
     let mut replacing = local.command("cluster replace 2").stderr(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(replacing.stderr.take().unwrap()).lines();
+    let moved = format!("moved the old data of replica-2 to {}; ", local.data.join("replica-2.replaced-1").display());
     let mut says = async |start| while !in_time(lines.next_line()).await.unwrap().expect(start).starts_with(start) {};
-    says("moved the old data of replica-2 to ").await;
+    says(&moved).await;
     assert_eq!(local.alive(), [true, false, true, true, true]);
     let pid = fs::read_to_string(local.data.join("run/replica-2.pid")).unwrap();
     kill_process(Pid::from_raw(pid.trim().parse().unwrap()).unwrap(), Signal::KILL).unwrap();
