@@ -72,11 +72,18 @@ mod tests {
             let error = ApiError::new(ErrorKind::NoLeader, message);
             assert_eq!(shown(error.clone()), format!("{message}; see {}", hint::quoted("status")));
             let has_older_value = ApiError { stale_available: true, ..error };
-            assert!(!shown(has_older_value).contains(message));
+            let expected = format!("the catalog has no current values; see {}", hint::quoted("status"));
+            assert_eq!(shown(has_older_value), expected);
         }
         let hinted = ApiError::new(ErrorKind::NoQuorum, "need 2; try again");
         assert_eq!(shown(hinted), format!("need 2; see {}", hint::quoted("status")));
         assert_eq!(shown(ApiError::new(ErrorKind::Internal, "disk failed")), "disk failed");
+    }
+
+    #[test]
+    fn a_broken_connection_is_reported_with_its_cause() {
+        let failure = Failure::Broken("reset".into());
+        assert_eq!(sentence("http://h:1", &failure), "the request to http://h:1 failed: reset; try again");
     }
 
     #[test]

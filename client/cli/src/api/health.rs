@@ -194,6 +194,7 @@ mod tests {
             (Failure::Timeout, 0),
         ] {
             assert_eq!(reason(&failure).matches("not permitted").count(), mentions, "{failure:?}");
+            assert!(reason(&failure).contains(&with_hint(&failure)), "{failure:?}");
         }
     }
 

@@ -374,7 +374,7 @@ mod tests {
     use clap::{Arg, ArgMatches, Command, ValueEnum};
     use clap_complete::Shell;
 
-    use super::{COLUMNS, manual, tree};
+    use super::{COLUMNS, arguments, manual, tree};
 
     /// Every command with its path, such as `bazaar members add`.
     fn all() -> Vec<(String, Command)> {
@@ -432,7 +432,18 @@ mod tests {
                 "{command}: {help}"
             );
             assert_eq!(command.get_visible_aliases().count(), 0, "{command}");
+            assert_eq!(help.contains(&format!(" {}\n", command.get_about().unwrap())), expected == 1, "{command}");
         }
+    }
+
+    #[test]
+    fn the_help_of_a_subcommand_keeps_its_examples_but_lists_no_global_option() {
+        let mut shown = manual::built(arguments::with_global_help_once(tree()));
+        let globals = Vec::from_iter(shown.get_arguments().filter(|arg| arg.is_global_set()).cloned());
+        let sell = shown.find_subcommand_mut("sell").unwrap();
+        assert!(globals.iter().all(|global| flags(sell).any(|it| it.get_id() == global.get_id() && it.is_hide_set())));
+        let help = sell.render_help().to_string();
+        assert!(help.contains("--help'.\n\nExamples:\n  bazaar sell GameStart 3\n"), "{help}");
     }
 
     #[test]

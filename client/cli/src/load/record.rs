@@ -184,6 +184,11 @@ mod tests {
         for other in changed {
             assert!(record(7).difference(&other).is_some(), "{other:?}");
         }
+        assert_eq!(
+            record(7).difference(&OrderView { side: Side::Sell, ..order(8) }).unwrap(),
+            "order 7 was acknowledged as number 7: buy 3 BoarCo at version 12 under key k-1, \
+             but is number 8: sell 3 BoarCo at version 12 under key k-1"
+        );
     }
 
     #[test]
@@ -232,6 +237,10 @@ mod tests {
         let one = serde_json::to_string(&record(1)).unwrap();
         let other = serde_json::to_string(&Record { stock_version: 99, ..record(1) }).unwrap();
         assert!(parse_records(&format!("{one}\n{one}\n")).is_ok());
-        assert!(error(&format!("{one}\n{other}\n")).starts_with("two acknowledged orders have the same number"));
+        assert_eq!(
+            error(&format!("{one}\n{other}\n")),
+            "two acknowledged orders have the same number: number 1: buy 3 BoarCo at version 12 under key k-1, \
+             and number 1: buy 3 BoarCo at version 99 under key k-1"
+        );
     }
 }

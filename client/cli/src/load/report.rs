@@ -279,6 +279,10 @@ mod tests {
         for change in changes {
             assert!(report(change).problem_summary().is_some());
         }
+        assert_eq!(
+            report(|report| report.iterations = 9).problem_summary().unwrap().to_string(),
+            format!("the workload found only 9 of 10 lookups before the deadline; run {} next", hint::quoted("check"))
+        );
     }
 
     #[test]
@@ -356,6 +360,8 @@ mismatches: 8",
             let report = LoadReport { gave_up: true, unverified: 2, mismatches, stale_reads, ..LoadReport::default() };
             let problem = anyhow::Error::from(report.problem_summary().unwrap());
             assert!(Exit::of(&problem) == exit && problem.to_string().contains(part), "{problem:?}");
+            let next = hint::quoted(if exit == Exit::Failed { "check" } else { "status" });
+            assert!(problem.to_string().contains(&next), "{problem:?}");
         }
     }
 

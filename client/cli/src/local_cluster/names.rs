@@ -239,11 +239,17 @@ mod tests {
         let [first, second] = [1, 2].map(|number| listener(Name::Frontend(number), "public", "127.0.0.1:9090"));
         assert_eq!(found(std::slice::from_ref(&first)), "");
         let both = "the public listener of frontend and the public listener of frontend-2 cannot both listen on";
-        assert!(found(&[first, second]).starts_with(both));
-        assert!(found(&[listener(Name::Frontend(1), "public", "127.0.0.1:0")]).contains("port 0"));
+        assert_eq!(found(&[first, second]), format!("{both} 127.0.0.1:9090"));
+        assert_eq!(
+            found(&[listener(Name::Frontend(1), "public", "127.0.0.1:0")]),
+            "the public listener of frontend has port 0, but needs a fixed port"
+        );
         let catalog = |address| found(&[listener(Name::Catalog, "service", address)]);
         assert_eq!((catalog("127.0.0.1:8087"), catalog("0.0.0.0:8087"), catalog("localhost:8087")), Default::default());
-        assert!(catalog("127.0.0.1:9999").ends_with("the other processes connect to 127.0.0.1:8087"));
+        assert_eq!(
+            catalog("127.0.0.1:9999"),
+            "the service listener of catalog would use 127.0.0.1:9999, but the other processes connect to 127.0.0.1:8087"
+        );
         assert!(catalog("10.0.0.1:8087").contains("connect to"));
     }
 }

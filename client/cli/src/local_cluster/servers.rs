@@ -264,8 +264,33 @@ mod tests {
             }
             user.kill().await.unwrap();
         }
+        // The command must stop the other cluster, not the one that the user has selected.
+        let label = Label { data: stage.path("other"), config: stage.path("other.toml"), ..own.clone() };
+        let Running { pid, label } = &stage.start(label).await;
+        let expected = format!(
+            "port {port} is already in use, but catalog needs it for its service listener; change the port in {}, or \
+             stop the cluster whose catalog has it (pid {pid}) with: {}",
+            own.config.display(),
+            hint::command("cluster stop").data(&label.data).config(&label.config)
+        );
+        assert_eq!(server.must_have_ports(&directory).unwrap_err().to_string(), expected);
         let user = stage.start(own).await;
         assert!(users_of(&listener("0.0.0.0", port)).unwrap().contains(&user));
+    }
+
+    #[tokio::test]
+    async fn a_server_may_not_move_away_from_the_address_that_a_running_process_uses() {
+        let stage = Stage::new().await;
+        let old = stage.cluster.context.cluster().unwrap().catalog.service;
+        let frontend = Running { pid: 0, label: stage.label(Name::Frontend(1)) };
+        let at = |port| catalog(&stage, "", vec![listener("127.0.0.1", port)]).must_be_reachable_from(&frontend);
+        at(old.port()).unwrap();
+        let expected = format!(
+            "the service listener of catalog has moved to 127.0.0.1:1, but frontend still uses {old}; restart all \
+             processes with: {}",
+            hint::command("cluster restart")
+        );
+        assert_eq!(at(1).unwrap_err().to_string(), expected);
     }
 
     #[tokio::test]

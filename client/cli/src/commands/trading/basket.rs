@@ -477,4 +477,17 @@ mod tests {
             assert!(error.starts_with(&format!("invalid line 2 {line:?}: ")), "{error}");
         }
     }
+
+    #[test]
+    fn an_invalid_amount_says_which_of_its_parts_is_wrong_and_why() {
+        let quantity = numbers::trade_quantity("x").unwrap_err();
+        let price = numbers::price("x").unwrap_err();
+        for (amount, reason) in [
+            ("x=2@3", format!("quantity: {quantity}; {LINE_FORM}")),
+            ("1=x@3", format!("price: {price}")),
+            ("1=2@x", format!("limit price: {price}")),
+        ] {
+            assert_eq!(parse_line(&format!("buy A {amount}")).unwrap_err().to_string(), reason);
+        }
+    }
 }

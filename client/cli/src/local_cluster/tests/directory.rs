@@ -11,7 +11,10 @@ use futures::poll;
 use tempfile::TempDir;
 
 use super::Stage;
-use crate::local_cluster::{ClusterDirectory, Name, credentials::Credentials, process::Label};
+use crate::{
+    local_cluster::{ClusterDirectory, Name, credentials::Credentials, process::Label},
+    output::hint,
+};
 
 /// A data directory with these empty files.
 fn with_files(files: &[&str]) -> (TempDir, ClusterDirectory) {
@@ -96,7 +99,12 @@ fn nothing_is_cleared_while_a_server_may_use_its_data() {
     fs::remove_file(&path).unwrap();
     symlink("LOCK", &path).unwrap();
     let error = directory.clear().unwrap_err().to_string();
-    assert!(error.starts_with("cannot delete") && error.ends_with("the user who started the cluster"), "{error}");
+    let cause = File::open(&path).unwrap_err();
+    let data = directory.data_of(Name::Catalog);
+    assert_eq!(
+        error,
+        format!("cannot delete {}: {cause}; run this as the user who started the cluster", data.display())
+    );
     assert_eq!(tree(&directory.path), files);
 }
 
@@ -129,6 +137,14 @@ async fn a_command_that_has_waited_for_the_lock_of_an_unmade_directory_makes_it_
     assert!(directory.exists().unwrap() && directory.is_locked().unwrap());
     second.unlock().unwrap();
     assert!(!directory.is_locked().unwrap());
+}
+
+#[test]
+fn a_bootstrapped_directory_has_the_id_of_its_cluster() {
+    let (_root, directory) = with_files(&["run/lock"]);
+    directory.note_cluster(&"ours".parse().unwrap()).unwrap();
+    assert!(directory.is_bootstrapped());
+    assert_eq!(fs::read_to_string(directory.path.join("cluster-id")).unwrap(), "ours\n");
 }
 
 #[test]
@@ -177,9 +193,14 @@ async fn a_directory_owns_the_processes_of_its_earlier_path_but_not_those_of_its
     assert_eq!(directory.running(Name::Catalog).unwrap(), None);
 
     let moved = stage.start(elsewhere).await;
+    let expected = format!(
+        "{} was deleted or moved, but its processes are still running: catalog (pid {}); stop them with: {}",
+        directory.path.display(),
+        moved.pid,
+        hint::command("cluster stop")
+    );
     assert_eq!(directory.running(Name::Catalog).unwrap(), Some(moved));
-    let error = stage.cluster.must_have_its_data().unwrap_err().to_string();
-    assert!(error.contains("was deleted or moved, but its processes are still running: catalog (pid "), "{error}");
+    assert_eq!(stage.cluster.must_have_its_data().unwrap_err().to_string(), expected);
 
     // This directory has only got the inode number of a deleted one.
     fs::remove_file(directory.path.join("run/catalog.pid")).unwrap();

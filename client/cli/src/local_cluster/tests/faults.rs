@@ -16,7 +16,7 @@ use crate::{
         Target, Verb, command_line,
         fault_guard::FaultGuard,
     },
-    output::exit::Exit,
+    output::{exit::Exit, hint},
 };
 
 const REPLICAS: [Name; 3] = [Replica(1), Replica(2), Replica(3)];
@@ -92,7 +92,8 @@ async fn a_replica_is_isolated_only_if_it_can_confirm_that() {
     let isolate = async |id| stage.cluster.act(Verb::Isolate, Replica(id)).await;
     stage.reply_all([Ok(Health::new(1, Role::Joining)), DOWN, Ok(isolated(3))]);
     let joining = isolate(1).await.unwrap_err().to_string();
-    assert!(joining.starts_with("replica-1 takes no part in Raft, so nothing changed"), "{joining}");
+    let status = hint::command("cluster status");
+    assert_eq!(joining, format!("replica-1 takes no part in Raft, so nothing changed; see: {status}"));
     let down = isolate(2).await.unwrap_err();
     assert!(down.to_string().starts_with("replica-2 is not responding") && Exit::of(&down) == Exit::Unavailable);
     assert_eq!(isolate(3).await.unwrap().message, "replica-3 is already isolated; nothing changed");
@@ -134,13 +135,23 @@ async fn only_a_stop_waits_for_the_lock_and_only_a_paused_replica_returns() {
     let lock = cluster.directory.lock().await.unwrap();
     let mut stop = pin!(cluster.act(Verb::Stop, Replica(2)));
     assert!(poll!(&mut stop).is_pending());
-    for (verb, returned) in [(Verb::Resume, &[][..]), (Verb::Pause, &[]), (Verb::Resume, &[1]), (Verb::Kill, &[])] {
-        assert_eq!(cluster.act(verb, Replica(1)).await.unwrap().returned, returned, "{verb}");
+    let pid = stage.process(Replica(1)).pid;
+    for (verb, returned, message) in [
+        (Verb::Resume, &[][..], "replica-1 is not paused; nothing changed".into()),
+        (Verb::Pause, &[], format!("paused replica-1 (pid {pid})")),
+        (Verb::Pause, &[], "replica-1 is already paused; nothing changed".into()),
+        (Verb::Resume, &[1], format!("resumed replica-1 (pid {pid})")),
+        (Verb::Kill, &[], format!("killed replica-1 (pid {pid})")),
+    ] {
+        let outcome = cluster.act(verb, Replica(1)).await.unwrap();
+        assert_eq!((&outcome.returned[..], outcome.message), (returned, message));
     }
     assert!(cluster.controls(Replica(2)) && !cluster.controls(Replica(1)) && stage.signals().is_empty());
     lock.unlock().unwrap();
     assert_eq!(stop.await.unwrap().message, "stopped replica-2");
     assert_eq!(stage.signals(), ["replica-2 stopped"]);
+    let again = cluster.act(Verb::Stop, Replica(2)).await.unwrap();
+    assert_eq!(again.message, "replica-2 is not running; nothing changed");
 }
 
 #[tokio::test]
@@ -151,7 +162,31 @@ async fn an_experiment_needs_each_replica_awake() {
     stage.cluster.must_run_all(&replicas).await.unwrap();
     stage.process(Replica(3)).pause().await.unwrap();
     let error = stage.cluster.must_run_all(&replicas).await.unwrap_err();
-    assert!(error.to_string().starts_with("replica-3 is paused; resume it") && Exit::of(&error) == Exit::Unavailable);
+    let expected = format!("replica-3 is paused; resume it with: {}", hint::command("cluster resume 3"));
+    assert_eq!((error.to_string(), Exit::of(&error)), (expected, Exit::Unavailable));
+    stage.process(Replica(2)).kill().await.unwrap();
+    let error = stage.cluster.must_run_all(&replicas).await.unwrap_err();
+    let expected = format!("replica-2 is not running in {} (--data)", stage.cluster.data().display());
+    assert_eq!((error.to_string(), Exit::of(&error)), (expected, Exit::Unavailable));
+}
+
+#[tokio::test]
+#[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "reads the environment of a shell")]
+async fn healing_reaches_the_last_process_too() {
+    let stage = Stage::with(&[Replica(3)]).await;
+    stage.reply(3, std::iter::repeat_n(Ok(isolated(3)), 4).chain([Ok(member(3))]));
+    assert_eq!(stage.cluster.heal().await.unwrap().returned, [3]);
+    assert_eq!(faults(&stage).await, ["replica-3 healed"]);
+}
+
+#[tokio::test]
+async fn only_the_frontends_of_the_last_start_are_known() {
+    let stage = Stage::new().await;
+    stage.cluster.directory.note_frontends(2).unwrap();
+    for verb in [Verb::Stop, Verb::Restart] {
+        let error = stage.cluster.act(verb, Name::Frontend(3)).await.unwrap_err().to_string();
+        assert!(error.starts_with("unknown frontend-3; the cluster has 2 frontends, see "), "{error}");
+    }
 }
 
 #[tokio::test]

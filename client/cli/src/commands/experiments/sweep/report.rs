@@ -251,6 +251,7 @@ mod tests {
         let lookups = point.latencies[&Request::Lookup];
         assert_eq!((lookups.count, lookups.mean_ms.min.round(), lookups.mean_ms.max.round()), (6, 4.0, 8.0));
         assert_eq!((lookups.mean_ms.median.round(), lookups.p99_ms.median.round()), (6.0, 6.0));
+        assert_eq!(lookups.p50_ms.median.round(), 6.0);
         assert_eq!((point.hits_percent.median, point.retries), (50.0, 3));
         assert_eq!(point.run_ms, Spread { median: 1_500.0, min: 1_000.0, max: 2_000.0 });
         assert_eq!(point.latencies[&Request::Trade].count, 2, "a repeat without trades says nothing about trades");
@@ -270,6 +271,7 @@ mod tests {
         assert_eq!(trades.len(), 2, "{text}");
         assert_eq!(trades[1][..6], ["trade", "20", "cache", "off", "-", "1"], "{text}");
         assert_eq!(trades[1].len(), 9, "{text}");
+        assert!(trades[1][6..].iter().all(|ms| ms.parse::<f64>().unwrap().round() == 16.0), "{text}");
     }
 
     /// Three repeats at 20 %, whose figures all differ.
