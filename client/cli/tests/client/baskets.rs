@@ -98,7 +98,8 @@ async fn a_rejected_line_is_named_as_in_the_input() {
     let server = Canned::start().await;
     let mut rejection = refusal(ErrorKind::BasketRejected);
     rejection["error"]["lines"] = json!([{"index": 1, "kind": "insufficient_quantity", "message": "1 is left"}]);
-    server.bodies("POST /baskets", [rejection]);
+    server.bodies("POST /baskets", [rejection.clone()]);
+    server.bodies("POST /baskets/7/confirm", [rejection]);
     let input = "buy lamp 1\n\nbuy mug 2\n";
     assert_eq!(
         text(&server.run_with("basket new --file -", input).await.stderr),
@@ -106,6 +107,8 @@ async fn a_rejected_line_is_named_as_in_the_input() {
     );
     let output = server.run_with("basket new --file - --output json", input).await;
     assert_eq!(serde_json::from_slice::<Value>(&output.stderr).unwrap()["error"]["lines"][0]["name"], "mug");
+    // A confirmation sends no lines, so it has only the index.
+    ended(&server.run("basket confirm 7").await, 5, "the line with index 1: 1 is left\n");
 }
 
 #[tokio::test]

@@ -141,6 +141,8 @@ async fn on_a_terminal_existing_stocks_are_traded_only_after_a_yes() {
         let output = in_time(tokio::process::Command::new("sh").args(["-c", &line]).output()).await.unwrap();
         assert_eq!((output.status.code(), fake.state().keys.is_empty()), (Some(code), code != 0), "{output:?}");
         assert_eq!(text(&output.stdout).contains("nothing was traded"), code != 0, "{output:?}");
+        let question = format!("buys and sells the 3 stocks at {}, and orders are permanent. Continue?", fake.url());
+        assert!(text(&output.stdout).contains(&question), "{output:?}");
     }
 }
 

@@ -102,7 +102,7 @@ async fn a_dated_count_names_the_state_that_the_stock_had_then() {
     );
     assert_eq!([events.unwrap(), change].map(|request| request.cluster.as_deref()), [Some("c1"); 2]);
 
-    ended(&server.run(&count.replace("2026", "2999")).await, 2, "that is in the future");
+    ended(&server.run(&count.replace("2026", "2999")).await, 2, "that is in the future, because it is 2");
     server.data("GET /token", json!({"scopes": ["manage"], "account": "ann"}));
     ended(&server.run(&count).await, 1, "--counted-at must read the orders of all accounts");
     assert!(server.requests("POST").is_empty());
@@ -111,13 +111,19 @@ async fn a_dated_count_names_the_state_that_the_stock_had_then() {
 #[tokio::test]
 async fn an_undated_count_that_could_undo_a_sale_says_which_flag_it_lacks() {
     let server = Canned::start().await;
-    for (kind, flag, hint) in [
-        (ErrorKind::StockChanged, "--on-hand", " --counted-at 2"),
-        (ErrorKind::StockChanged, "--quantity", " --if-version VERSION"),
-        (ErrorKind::QuantityLimit, "--on-hand", "error: quantity_limit\n"),
+    let url = server.fake.url();
+    let read = format!("bazaar stocks --url {url}', and run: ");
+    let set = format!("bazaar stocks set lamp --url {url} --if-version VERSION --quantity 8\n");
+    for (kind, flag, hints) in [
+        (ErrorKind::StockChanged, "--on-hand", &[" --counted-at 2", "Z --on-hand 8\n", "units of lamp on sale"][..]),
+        (ErrorKind::StockChanged, "--quantity", &[&read, &set]),
+        (ErrorKind::QuantityLimit, "--on-hand", &["error: quantity_limit\n"]),
     ] {
         server.refuse("POST /admin/stocks", kind);
-        ended(&server.run(&format!("stocks set lamp {flag} 8 --token t")).await, 5, hint);
+        let output = server.run(&format!("stocks set lamp {flag} 8 --token t")).await;
+        for hint in hints {
+            ended(&output, 5, hint);
+        }
     }
 }
 
@@ -236,7 +242,9 @@ async fn an_undated_quantity_of_a_traded_stock_is_never_imported() {
     let server = Canned::start().await;
     let file = "name,price,quantity,max_quantity\nlamp,1,13,20\n";
     has_stocks(&server, &[], &[traded("lamp")]);
-    ended(&server.run_with(IMPORT, file).await, 2, "1 stock (lamp) on sale again after their removal");
+    let output = server.run_with(IMPORT, file).await;
+    ended(&output, 2, "1 stock (lamp) on sale again after their removal");
+    ended(&output, 2, "as in --update --counted-at 2");
     let last = server.requests("").pop().unwrap().line;
     assert!(last.starts_with("GET /stocks?") && last.contains("removed=true"), "{last}");
 

@@ -156,7 +156,10 @@ async fn a_trade_has_an_unknown_outcome_after_a_proxy_error_but_not_after_a_tls_
     let fake = Fake::start().await;
     let buy = ["trade", "buy", "BoarCo", "1", "--key", "k"];
     fake.state().foreign_trades = 1;
-    ended(&bazaar(&fake, &buy).await, 4, "--key k");
+    let unknown = bazaar(&fake, &buy).await;
+    ended(&unknown, 4, "--key k");
+    let stderr = text(&unknown.stderr);
+    assert!(stderr.contains("error: outcome unknown: ") && stderr.contains("Bad Gateway"), "{stderr}");
     let again = bazaar(&fake, &[&buy[..], &["--output", "json"]].concat()).await;
     assert_eq!(serde_json::from_slice::<Value>(&again.stdout).unwrap()["replayed"], 1);
     let url = fake.url().replace("http:", "https:");
@@ -269,7 +272,9 @@ async fn completions_and_manual_pages_are_available_as_text_and_json() {
         serde_json::from_slice::<Value>(&output.stdout).unwrap_or_else(|error| panic!("{args:?}: {error}"))
     };
     assert!(json(&["completions", "bash"]).await["text"].as_str().unwrap().contains("_bazaar"));
-    assert_eq!(json(&["man"]).await["name"], "bazaar.1");
+    let page = json(&["man"]).await;
+    assert_eq!(page["name"], "bazaar.1");
+    assert!(page["text"].as_str().unwrap().contains("\n.TH BAZAAR 1 "), "{page}");
     let written = json(&["man", "--dir", pages.to_str().unwrap()]).await;
     assert_eq!(written["pages"].as_array().unwrap().len(), std::fs::read_dir(&pages).unwrap().count());
     let printed = bazaar(&fake, &["completions", "zsh"]).await;
@@ -310,7 +315,9 @@ async fn a_retry_that_cannot_connect_names_its_key_for_the_shell() {
     let fake = Fake::start().await;
     let (_socket, address) = closed_port().await;
     let args = ["trade", "buy", "BoarCo", "1", "--key=-it's", "--url", &format!("http://{address}")];
-    ended(&bazaar(&fake, &args).await, 4, r#"--key="-it's""#);
+    let output = bazaar(&fake, &args).await;
+    ended(&output, 4, r#"--key="-it's""#);
+    ended(&output, 4, &format!("error: outcome unknown (cannot connect to http://{address}; "));
 }
 
 #[tokio::test]

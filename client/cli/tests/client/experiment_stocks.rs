@@ -110,13 +110,15 @@ async fn an_experiment_trades_only_stocks_that_it_may_and_can_trade() {
 #[tokio::test]
 async fn an_experiment_without_a_usable_stock_says_why() {
     for (stocks, flags, code, reason) in [
-        ("Mine", "", 2, "has none of the sample stocks"),
+        ("Mine", "", 2, "because URL has none of the sample stocks; add --own-stocks"),
         ("demo-0a1b2c", " --all-stocks", 1, "there are no stocks"),
+        ("demo-0a1b2c", " --all-stocks", 1, "bazaar stocks add --url URL'"),
         ("Unsold Capped", " --all-stocks", 1, "all stocks restrict sellers or accounts"),
         ("Mine Capped", " --stock Mine,Capped", 5, "cannot trade Capped: it restricts sellers or accounts"),
     ] {
         let fake = listing(stocks).await;
-        ended(&bazaar(&fake, &Vec::from_iter(format!("workload{flags}").split(' '))).await, code, reason);
+        let reason = reason.replace("URL", &fake.url());
+        ended(&bazaar(&fake, &Vec::from_iter(format!("workload{flags}").split(' '))).await, code, &reason);
         assert!(fake.state().keys.is_empty(), "{stocks}");
     }
 }
@@ -124,7 +126,7 @@ async fn an_experiment_without_a_usable_stock_says_why() {
 #[tokio::test]
 async fn after_a_failed_addition_every_stock_that_may_exist_is_removed() {
     for (flags, failure, removed, code, reason) in [
-        ("", ErrorKind::Forbidden, 2, 0, "using the existing stocks, because none can be added: catalog at "),
+        ("", ErrorKind::Forbidden, 2, 0, "using the existing stocks, because none can be added: catalog at 127.0.0.1:"),
         (" --own-stocks", ErrorKind::Unauthenticated, 2, 5, "a token needs the admin and trade scopes"),
         // The third stock may have been added, and an outage is no reason to trade the user's stocks.
         ("", ErrorKind::Internal, 3, 1, "; see '"),

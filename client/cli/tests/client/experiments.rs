@@ -67,8 +67,20 @@ async fn an_experiment_with_a_bad_argument_trades_nothing() {
 #[tokio::test]
 async fn a_workload_fails_if_it_cannot_look_up_a_stock_or_read_an_order_back() {
     for (path, orders, summary, problem, failed) in [
-        ("/stocks/{name}", 0, "found 3 failed requests", "cannot look up BoarCo", [3, 0, 0]),
-        ("/orders/{number}", 3, "found 3 unreadable orders", "cannot read order 1", [0, 0, 3]),
+        (
+            "/stocks/{name}",
+            0,
+            "found 3 failed requests",
+            "cannot look up BoarCo: not permitted: forbidden; check",
+            [3, 0, 0],
+        ),
+        (
+            "/orders/{number}",
+            3,
+            "found 3 unreadable orders",
+            "cannot read order 1: not permitted: forbidden",
+            [0, 0, 3],
+        ),
     ] {
         let routes = Router::new().route(path, get(async || error(ErrorKind::Forbidden)));
         let fake = Fake::start().await.overriding(routes).await;
@@ -94,9 +106,10 @@ async fn a_workload_accepts_only_the_rejections_that_random_trades_cause() {
 
 #[tokio::test]
 async fn a_trade_or_a_lookup_that_misses_the_other_is_stale() {
-    for (version, summary, problem) in
-        [(100, "found 3 stale reads", "stale trade"), (1, "found 2 stale reads", "stale lookup: BoarCo had version 1")]
-    {
+    for (version, summary, problem) in [
+        (100, "found 3 stale reads", "stale trade: number 1: "),
+        (1, "found 2 stale reads", "stale lookup: BoarCo had version 1"),
+    ] {
         let fake = Fake::start().await;
         fake.state().shown_version = Some(version);
         let (output, report) = run(&fake, WORKLOAD).await;
@@ -127,6 +140,8 @@ async fn a_trade_that_is_denied_at_its_first_attempt_is_not_undecided() {
     let routes = Router::new().route("/orders", post(async || error(ErrorKind::Forbidden)));
     let (output, report) = run(&Fake::start().await.overriding(routes).await, WORKLOAD).await;
     ended(&output, 1, "found 3 failed requests");
+    let problem = "cannot trade BoarCo: not permitted: forbidden; check --token and --certificate";
+    assert_eq!(report["problems"], json!([problem, problem, problem]));
     assert_eq!(report["undecided"], json!([]));
 }
 
@@ -208,7 +223,10 @@ async fn a_workload_blames_a_restore_first_for_its_lost_orders() {
     let (output, report) = run(&frontend, WORKLOAD).await;
     ended(&output, 1, "1 lost or changed order");
     assert!(report["problems"][0].as_str().unwrap().starts_with("cluster old was replaced by new"), "{report}");
-    assert!(report["problems"][1].as_str().unwrap().starts_with("an acknowledged order is missing"), "{report}");
+    assert!(
+        report["problems"][1].as_str().unwrap().starts_with("an acknowledged order is missing: number 1: "),
+        "{report}"
+    );
     let (output, report) = run(&frontend, WORKLOAD).await;
     assert!(output.status.success() && report["problems"] == json!([]), "the cluster is the same: {report}");
 }

@@ -69,6 +69,7 @@ async fn an_import_adds_no_twin_but_stocks_add_does() {
     let refused = shop.run_with("stocks import input --update", file).await;
     ended(&refused, 2, "17: line 3 looks like the existing stock 0017");
     ended(&refused, 2, "if a name is right, create its stock with");
+    ended(&refused, 2, "bazaar stocks add --url ");
     assert_eq!((shop.stock("17"), shop.stock("Cup")), (None, None));
     ended(&shop.run("stocks add 17 --price 2 --quantity 3").await, 0, "");
     ended(&shop.run("stocks import input --update").await, 0, "");

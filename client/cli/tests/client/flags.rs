@@ -120,6 +120,11 @@ async fn a_verbose_workload_prints_each_response() {
         let shown = text(&bazaar(&fake, &[&workload[..], flags].concat()).await.stdout);
         let counts = [" costs 15.99, ", "client 1  order "].map(|part| shown.matches(part).count());
         assert_eq!(counts, [lines; 2], "{shown}");
+        for line in shown.lines().filter(|line| line.ends_with(" ms)")) {
+            let (at_s, _) = line.trim_start().split_once(" s  client 1  ").unwrap();
+            let (_, took_ms) = line.trim_end_matches(" ms)").rsplit_once('(').unwrap();
+            assert!(at_s.parse::<f64>().is_ok() && took_ms.parse::<f64>().is_ok(), "{line}");
+        }
     }
 }
 

@@ -71,6 +71,8 @@ async fn an_empty_list_is_valid_in_every_format() {
     assert_eq!(document(&fake, "stocks").await, json!({"stocks": []}));
     assert_eq!(run(&fake, "account ann --output csv").await.0, "name,quantity,held\n");
     assert_eq!(run(&fake, "stocks").await.0, "no stocks\n");
+    assert_eq!(run(&fake, "account ann").await.0, "account ann has no positions\n");
+    assert_eq!(run(&fake, "orders --account ann").await.0, "no orders in account ann\n");
 }
 
 #[tokio::test]
@@ -188,6 +190,7 @@ async fn a_command_without_a_list_refuses_csv_before_it_changes_anything() {
     {
         let output = bazaar(&fake, &line.split(' ').chain(["--output", "csv"]).collect::<Vec<_>>()).await;
         ended(&output, 2, "print CSV; use --output table or --output json");
+        ended(&output, 2, "error: only 'orders', ");
     }
     let state = fake.state();
     assert_eq!((state.keys.len(), state.holds.len()), (0, 1));

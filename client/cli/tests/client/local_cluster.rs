@@ -112,6 +112,7 @@ async fn on_a_terminal_a_reset_deletes_only_after_a_yes() {
         assert!(text(&output.stdout).contains(said), "{output:?}");
         let question = format!("This stops the cluster in {}, and deletes all its orders", cluster.data());
         assert!(text(&output.stdout).contains(&question), "{output:?}");
+        assert!(text(&output.stdout).contains("? [y/N] "), "{output:?}");
     }
 }
 
@@ -120,7 +121,9 @@ async fn the_configuration_of_other_machines_controls_nothing_here() {
     let cluster = Stopped::new().await;
     fs::write(cluster.path("operator.toml"), "").unwrap();
     for line in ["start", "stop", "kill 1", "reset --yes"] {
-        ended(&cluster.run(line).await, 2, "run on others");
+        let output = cluster.run(line).await;
+        ended(&output, 2, &format!("those of {} run on others", cluster.config));
+        ended(&output, 2, "bazaar status --url ");
     }
     assert!(cluster.log().exists());
 }
@@ -198,6 +201,10 @@ async fn a_reset_deletes_data_that_no_start_has_used_and_creates_no_directory() 
         format!("no cluster is running in {}; there is no data to delete\n", cluster.data())
     );
     assert!(!cluster.path("run").exists());
+    let output = cluster.run("kill 1").await;
+    let data = fs::canonicalize(&cluster.directory).unwrap();
+    ended(&output, 3, &format!("no cluster in {}; check --data", data.display()));
+    ended(&output, 3, "bazaar cluster start --data ");
 
     fs::create_dir(cluster.path("replica-1")).unwrap();
     fs::write(cluster.path("replica-1/BAZAAR"), "").unwrap();
@@ -216,7 +223,9 @@ async fn a_stop_says_once_that_it_waits_for_another_command() {
     let mut stop = command(&cluster.fake, &cluster.arguments("stop"));
     let mut child = stop.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(child.stderr.take().unwrap()).lines();
-    assert!(in_time(lines.next_line()).await.unwrap().unwrap().starts_with("waiting for another command"));
+    let data = fs::canonicalize(&cluster.directory).unwrap();
+    let note = format!("waiting for another command on the cluster in {}", data.display());
+    assert_eq!(in_time(lines.next_line()).await.unwrap(), Some(note));
     // A command that needs no lock works meanwhile.
     ended(&cluster.run("kill 9").await, 2, "unknown replica 9");
     lock.unlock().unwrap();
@@ -232,9 +241,16 @@ async fn a_start_needs_the_servers_of_its_own_release_beside_it() {
     fs::hard_link(env!("CARGO_BIN_EXE_bazaar"), cluster.path("bazaar")).unwrap();
     let start =
         async || in_time(Command::new(cluster.path("bazaar")).args(cluster.arguments("start")).output()).await.unwrap();
-    ended(&start().await, 1, "not found; install all bazaar binaries in the same directory");
-    for server in ["bazaar-order-raft", "bazaar-catalog", "bazaar-frontend"] {
+    let servers = ["bazaar-order-raft", "bazaar-catalog", "bazaar-frontend"];
+    // They are checked at the same time, so any of them can be the first to fail.
+    let blames_a_server = async |reason| {
+        let output = start().await;
+        ended(&output, 1, reason);
+        assert!(servers.iter().any(|name| text(&output.stderr).contains(&format!("/{name} {reason}"))), "{output:?}");
+    };
+    blames_a_server("not found; install all bazaar binaries in the same directory").await;
+    for server in servers {
         symlink("/bin/echo", cluster.path(server)).unwrap();
     }
-    ended(&start().await, 1, "is from a different release than this CLI");
+    blames_a_server("is from a different release than this CLI").await;
 }

@@ -90,6 +90,7 @@ async fn nobody_waits_for_a_replica_that_is_isolated_paused_or_denies_access() {
     servers[2].data(HEALTH, health(3, json!({"isolated": true})));
     let error = wait_healthy(PRINTER, &replicas).await.unwrap_err().to_string();
     assert!(error.starts_with("replica 3 is isolated; reconnect it with: "), "{error}");
+    assert!(error.ends_with(" cluster heal"), "{error}");
 
     replicas[1].is_paused = true;
     assert_eq!(overview(&replicas).await.absence(2), Some(&Absence::Paused));
@@ -108,7 +109,8 @@ async fn a_replica_that_cannot_catch_up_says_why() {
     let (servers, replicas) = start().await;
     // Each of these waits began long ago.
     let why = async |id| catch_up::wait(id, &replicas, 0.0).await.unwrap_err();
-    assert!(why(3).await.starts_with("replica 3 has not caught up after 60 s; see: "));
+    let late = why(3).await;
+    assert!(late.starts_with("replica 3 has not caught up after 60 s; see: ") && late.ends_with(" status"), "{late}");
     assert_eq!(why(4).await, "replica 4 cannot catch up yet: it is not a voting member");
     for (body, obstacle) in [
         (data(health(3, json!({"isolated": true}))), "it is isolated"),

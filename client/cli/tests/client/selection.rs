@@ -59,7 +59,8 @@ async fn only_a_read_may_guess_its_cluster() {
         command.env_remove("BAZAAR_URL").env("BAZAAR_CHECKOUT", server.directory.path());
         in_time(command.env("BAZAAR_FRONTEND_PUBLIC", server.fake.address.to_string()).output()).await.unwrap()
     };
-    for line in ["buy lamp 1", "basket cancel 1", "return 1", "stocks remove lamp --token t"] {
+    let trades = ["buy lamp 1", "sell lamp 1", "trade buy lamp 1", "basket cancel 1", "return 1"];
+    for line in trades.into_iter().chain(["stocks remove lamp --token t", "workload", "bench", "sweep"]) {
         ended(&run(line).await, 2, "cannot determine which cluster to use");
     }
     assert!(server.requests("").is_empty());
@@ -79,11 +80,12 @@ async fn the_configured_catalog_gets_a_change_only_if_it_belongs_to_the_url() {
     configure(&frontend, [public, catalog.fake.address, replica.fake.address]).await;
     frontend.data("GET /leader", json!({"leader": 1, "address": "", "term": 5, "ready": true, "cluster_id": "c1"}));
     let explicit = " --config config/cluster.toml";
+    let refusal = format!("config/cluster.toml, but {} is not known to belong to it", frontend.fake.url());
     for (id, flag, is_sent) in
         [(Some("c1"), "", true), (Some("c2"), explicit, false), (None, explicit, true), (None, "", false)]
     {
         replica.data("GET /health", health(1, json!({"cluster_id": id})));
-        let (code, hint) = if is_sent { (0, "") } else { (2, "is not known to belong to it") };
+        let (code, hint) = if is_sent { (0, "") } else { (2, refusal.as_str()) };
         ended(&frontend.run(&format!("{REMOVE}{flag}")).await, code, hint);
         assert_eq!(catalog.requests("POST").len(), usize::from(is_sent));
     }
@@ -121,6 +123,16 @@ async fn the_token_of_a_bundle_needs_tls_even_on_this_machine() {
 }
 
 #[tokio::test]
+async fn a_command_that_only_works_on_files_loads_no_credentials() {
+    let [frontend, ..] = &cluster().await;
+    ended(&frontend.run("stocks --ca none.pem").await, 1, "none.pem");
+    for line in ["man", "certs show --dir none", "recover none --to backup", "setup --dir none", "config check 1"] {
+        let stderr = text(&frontend.run(&format!("{line} --ca none.pem")).await.stderr);
+        assert!(!stderr.contains("Usage:") && !stderr.contains("none.pem"), "{line}: {stderr}");
+    }
+}
+
+#[tokio::test]
 async fn an_outage_is_explained_for_the_cluster_that_the_user_means() {
     let server = Canned::start().await;
     let closed = [closed_port().await, closed_port().await, closed_port().await, closed_port().await];
@@ -128,21 +140,34 @@ async fn an_outage_is_explained_for_the_cluster_that_the_user_means() {
     configure(&server, [public, catalog, replica]).await;
     write(&server, "data/cluster-credentials/env", "");
     let start = " cluster start', or check --url\n";
+    let credentials = fs::canonicalize(&server.directory).unwrap().join("data/cluster-credentials/env");
+    let load = format!("load its credentials with: . {}\n", credentials.display());
     for (line, hint, has_status, has_credentials) in [
         ("query lamp".into(), start, true, true),
         (format!("query lamp --url http://{other}"), start, false, false),
         (format!("query lamp --url http://{other} --config config/cluster.toml"), "/config/cluster.toml", true, false),
         ("ready".into(), "", true, true),
+        (REMOVE.into(), "bazaar status', or check --config\n", true, true),
         (format!("ready http://{other}"), "", false, true),
+        // These say themselves what to do.
+        ("status".into(), "", false, true),
+        ("init --wait-s 0".into(), "", false, true),
     ] {
         let output = run_without_url(&server, &line).await;
         ended(&output, 3, hint);
-        let notes = ["\nstatus: ", "load its credentials with: . "].map(|note| text(&output.stderr).contains(note));
-        assert_eq!(notes, [has_status, has_credentials], "{line}: {output:?}");
+        let notes =
+            ["\nstatus: ", "load its credentials with: . ", &load].map(|note| text(&output.stderr).contains(note));
+        assert_eq!(notes, [has_status, has_credentials, has_credentials], "{line}: {output:?}");
+    }
+    // These fail with 1 if a process is missing, so that code needs the status too.
+    server.data("GET /stocks", json!([]));
+    for line in ["workload --prob 0", "bench --kind lookup", "check --records none"] {
+        ended(&server.run(&format!("{line} --config config/cluster.toml")).await, 1, "\nstatus: ");
     }
     write(&server, "config/operator.toml", "");
     let output = run_without_url(&server, "query lamp --output json").await;
     ended(&output, 3, &format!("cannot connect to http://localhost:{}; see ", public.port()));
+    ended(&output, 3, "bazaar status'");
 }
 
 #[tokio::test]

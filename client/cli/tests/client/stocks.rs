@@ -64,4 +64,7 @@ async fn an_import_names_a_stock_that_somebody_else_has_counted_meanwhile() {
     let expected = "GameStart: price 15.99 -> 2.00\nupdated 1 stock (GameStart)\ncannot import BoarCo: ";
     assert!(output.status.code() == Some(5) && text(&output.stdout).starts_with(expected), "{output:?}");
     ended(&output, 5, "1 stock changed concurrently");
+    let flags = format!("--url {} --config {config}'", fake.url());
+    ended(&output, 5, &format!("bazaar stocks {flags}, then use '"));
+    ended(&output, 5, &format!("bazaar stocks set {flags}\n"));
 }

@@ -92,7 +92,7 @@ async fn followed_orders_start_again_with_another_cluster() {
     assert_eq!((running.number("number").await, running.number("number").await), (1, 2));
     let output = running.interrupt().await;
     let stderr = text(&output.stderr);
-    assert!(stderr.contains("this is another cluster"), "{stderr}");
+    assert!(stderr.contains("starting again from order 1: this is another cluster"), "{stderr}");
 }
 
 #[tokio::test]
@@ -124,6 +124,7 @@ async fn a_skipped_order_is_an_error() {
     let output = bazaar(&fake, &["orders", "--follow", "--after", "0"]).await;
     assert_eq!(output.status.code(), Some(1));
     assert!(text(&output.stderr).contains("skipped from order 2 to order 4"), "{}", text(&output.stderr));
+    assert!(text(&output.stderr).ends_with(&format!("bazaar check --url {}\n", fake.url())), "{output:?}");
     assert_eq!(text(&output.stdout).lines().count(), 2);
 }
 

@@ -113,6 +113,10 @@ async fn the_tour_prints_commands_that_work_when_pasted() {
     ] {
         assert!(shown.contains(part), "'{part}' is missing: {shown}");
     }
+    let prose = shown.replace('\n', " ");
+    for part in ["We buy 3 units of -x,", "currently replica 1.", "of at least 2 replicas", "is from term 5."] {
+        assert!(prose.contains(part), "'{part}' is missing: {shown}");
+    }
     let results = "\
 PASS  a retry does not trade twice
 PASS  lookups include all acknowledged trades
@@ -173,7 +177,7 @@ async fn the_tour_needs_three_replicas_and_a_first_trade() {
 
     let three = cluster(&fake, [Router::new(), Router::new()]).await;
     let closed = Router::new().route("/orders", post(async || error(ErrorKind::StockClosed)));
-    ended(&tour(&fake.overriding(closed).await, &three, &[]).await, 1, " 3 --key tour-0' failed with exit code ");
+    ended(&tour(&fake.overriding(closed).await, &three, &[]).await, 1, " 3 --key tour-0' failed with exit code 4");
     assert_eq!(fake.state().keys.len(), 2, "one stock is added and removed");
 
     // It never falls back on the existing stocks.

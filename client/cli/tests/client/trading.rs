@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use tokio::{io::AsyncReadExt, net::TcpListener};
 
 use crate::{
-    canned::{Canned, order},
+    canned::{Canned, TIME, order},
     fake::{Fake, error},
     support::{bazaar, closed_port, command, ended, in_time, text, write_config},
 };
@@ -61,8 +61,13 @@ async fn after_a_broken_connection_a_lookup_is_unavailable_and_a_trade_is_unknow
             listener.accept().await.unwrap().0.read_u8().await.ok();
         }
     });
-    ended(&run(&fake, &format!("query BoarCo --url {url}")).await, 3, &format!("the request to {url} failed"));
-    ended(&run(&fake, &format!("buy BoarCo 1 --url {url}")).await, 4, "retry safely with --key");
+    let lookup = run(&fake, &format!("query BoarCo --url {url}")).await;
+    ended(&lookup, 3, &format!("the request to {url} failed"));
+    let trade = run(&fake, &format!("buy BoarCo 1 --url {url}")).await;
+    ended(&trade, 4, "retry safely with --key");
+    ended(&trade, 4, "error: outcome unknown: ");
+    // Without its key, another attempt could trade twice.
+    assert!(!text(&trade.stderr).contains("try again"), "{trade:?}");
 }
 
 #[tokio::test]
@@ -103,6 +108,7 @@ async fn an_import_goes_on_after_a_concurrent_addition_but_not_after_another_fai
     let denied = Router::new().route("/admin/stocks/batch", post(async || error(ErrorKind::Forbidden)));
     let denied = import(&fake.overriding(denied).await, file, &[]).await;
     ended(&denied, 5, "use a token with the 'manage' scope; run this again to continue");
+    ended(&denied, 5, "forbidden; check --token and --certificate; without operator access");
     ended(&denied, 5, "First failed after 0 of 2 changes");
 }
 
@@ -123,7 +129,7 @@ async fn an_import_refuses_an_unknown_field_and_a_time_without_a_zone() {
     let file = "name,price,quantity\nNewCo,1,1\n";
     for (flags, reason) in [
         (&["--column", "cost=price"][..], "expected FIELD=COLUMN"),
-        (&["--column", "price"], "expected FIELD=COLUMN"),
+        (&["--column", "price"], "expected FIELD=COLUMN, where FIELD is one of name, price, quantity"),
         (&["--update", "--counted-at", "2026-03-01T18:00:00"], "expected a time with its zone"),
     ] {
         ended(&import(&fake, file, flags).await, 2, reason);
@@ -146,6 +152,8 @@ async fn the_command_that_an_import_suggests_keeps_the_columns() {
     let flags = ["--update", "--column", "name=SKU", "--column", "quantity=Left"];
     let output = import(&fake, "SKU,price,Left\nBoarCo,2,1000\n", &flags).await;
     ended(&output, 2, "could put sold units");
+    ended(&output, 2, "/stocks.csv, so nothing was changed: ");
+    ended(&output, 2, "say when it was taken, as in --counted-at 2");
     let stderr = text(&output.stderr);
     assert!(stderr.contains("quantity= --column 'name=SKU'") && !stderr.contains("quantity=Left"), "{stderr}");
     assert!(!stderr.contains("--dry-run"), "{stderr}");
@@ -173,7 +181,9 @@ async fn a_stock_change_needs_the_catalog_only_if_the_frontend_cannot_take_it() 
 async fn a_list_whose_cursor_stands_still_fails_instead_of_looping() {
     let stuck = get(async || Json(json!({"data": [], "next_after": 7})));
     let fake = Fake::start().await.overriding(Router::new().route("/orders", stuck)).await;
-    ended(&run(&fake, "orders --after 0 --all").await, 1, "the pagination cursor did not advance");
+    let output = run(&fake, "orders --after 0 --all").await;
+    ended(&output, 1, "the pagination cursor did not advance");
+    ended(&output, 1, &format!("error: {} is not a bazaar frontend (", fake.url()));
 }
 
 /// A server whose feeds always send this.
@@ -200,8 +210,7 @@ async fn following_fails_for_a_response_that_is_not_a_feed_of_orders() {
 async fn following_the_events_of_one_stock_leaves_out_the_others() {
     let event = |(number, names): (u64, &[&str])| {
         let changes = Vec::from_iter(names.iter().map(|name| json!({"name": name, "on_hand": 1, "held": 0})));
-        let data =
-            json!({"number": number, "time": "2026-03-01T09:30:00.000Z", "type": "stock_changed", "changes": changes});
+        let data = json!({"number": number, "time": TIME, "type": "stock_changed", "changes": changes, "basket": 7});
         format!("event: event\nid: {number}\ndata: {data}\n\n")
     };
     let events = [(1, &["GameStart"][..]), (2, &["GameStart", "BoarCo"])].map(event).concat();
@@ -209,4 +218,8 @@ async fn following_the_events_of_one_stock_leaves_out_the_others() {
     let output = run(&fake, "orders --events --follow --stock BoarCo --limit 1 --output json").await;
     ended(&output, 0, "");
     assert_eq!(serde_json::from_slice::<Value>(&output.stdout).unwrap()["number"], 2);
+    assert_eq!(
+        text(&run(&fake, "orders --events --follow --stock BoarCo --limit 1").await.stdout),
+        format!("        2  {TIME}  stock_changed   GameStart on hand +1, BoarCo on hand +1  basket 7\n")
+    );
 }
