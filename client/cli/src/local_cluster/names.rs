@@ -248,7 +248,8 @@ mod tests {
         assert_eq!((catalog("127.0.0.1:8087"), catalog("0.0.0.0:8087"), catalog("localhost:8087")), Default::default());
         assert_eq!(
             catalog("127.0.0.1:9999"),
-            "the service listener of catalog would use 127.0.0.1:9999, but the other processes connect to 127.0.0.1:8087"
+            "the service listener of catalog would use 127.0.0.1:9999, \
+             but the other processes connect to 127.0.0.1:8087"
         );
         assert!(catalog("10.0.0.1:8087").contains("connect to"));
     }
