@@ -109,6 +109,11 @@ mod tests {
     }
 
     #[test]
+    fn replicas_that_have_lost_their_ids_do_not_seem_to_share_a_cluster() {
+        assert_ne!(ClusterId::unknown(1), ClusterId::unknown(2));
+    }
+
+    #[test]
     fn restores_are_ordered_by_their_time() {
         let ids = ["zoo".parse().unwrap(), ClusterId::restored(15, u64::MAX), ClusterId::restored(16, 0)];
         assert_eq!(ids.each_ref().map(ClusterId::restored_at_ms), [None, Some(15), Some(16)]);

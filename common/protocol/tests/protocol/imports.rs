@@ -51,7 +51,7 @@ fn whatever_is_left_out_is_named() {
     let shop = "#,name,a=[b;c],price,quantity,\n#1,007,\"5\"\", x\n\ny\",1234.5,2000,3\" wide";
     assert_eq!(notes(shop), r##"ignored columns: "#", "a=[b;c]", number 6"##);
     // Nobody reads notes when the catalog starts.
-    assert_fails(parse_stocks(shop), "expected only the columns");
+    assert_fails(parse_stocks(shop), "expected only the columns name, price, quantity, max_quantity,");
     let renamed = import_stocks("SKU,Name,Price,Quantity\nA,a mug,1,1", &[("name".into(), "sku".into())]).unwrap();
     assert_eq!((renamed.stocks[0].name.as_str(), &*renamed.notes[0]), ("A", "ignored columns: \"Name\""));
 }
@@ -71,13 +71,17 @@ fn a_value_that_could_be_changed_or_lost_is_an_error() {
     for (rows, expected) in [
         ("A,1,1,\"open\nB,1,1,", "line 2: malformed quoted value"),
         ("A,1,1,\"open\nB,1,1,\"x\"", "line 2: malformed quoted value"),
-        ("A,\"1\"5,1,", "line 2: malformed quoted value"),
+        ("A,\"1\"5,1,", "line 2: malformed quoted value in column \"price\"; end the value with a quote"),
         ("A,1,1,\"x\r\ny\"\r\n\r\nB,1,50,3,", "line 5: expected 4 values"),
         ("A,1,1,\n#B,1,1,", r##"line 3: column "name" has "#B": stock name"##),
         ("\"4,00638E+12\",1,1,", "a spreadsheet has rounded"),
+        ("\"4,00638E12\",1,1,", "a spreadsheet has rounded"),
         ("Größe,1,1,", "only ASCII"),
         ("A,$1,1,\nB,2 €,1,", "line 3: the price is in €, but in $ on line 2"),
-        ("A,1,1,\"x\nB,2,2,12\"", "line 2: a quote in column \"text\" encloses the rows that follow"),
+        (
+            "A,1,1,\"x\nB,2,2,12\"",
+            "line 2: a quote in column \"text\" encloses the rows that follow; end the value with a quote",
+        ),
         ("A,1,1,\r\rB,1,1,\rC,\x1b[2J,1,", r#"line 5: column "price" has "\u{1b}[2J""#),
         ("A,1,2.5,", r#"line 2: column "quantity" has "2.5": expected a whole number"#),
         ("A,1,1.000,", "could mean 1000 or 1,"),
@@ -344,7 +348,10 @@ fn a_huge_row_or_table_is_refused_and_messages_stay_short() {
     let filler = "1,".repeat(1 << 19);
     assert_fails(import_stocks(&format!("name,price,quantity\n{filler}1"), &[]), "line 2 is longer than 1 MiB");
     let unclosed = format!("name,price,quantity\n\"A,1,1\n{}", filler.replace(',', "\n"));
-    assert_fails(import_stocks(&unclosed, &[]), "line 2: a quoted value makes this row larger than 1 MiB");
+    assert_fails(
+        import_stocks(&unclosed, &[]),
+        "line 2: a quoted value makes this row larger than 1 MiB; end the value",
+    );
     assert_fails(import_stocks(&format!("stock = [{filler}]"), &[]), "line 1: this table is larger than 1 MiB");
     let images = format!("name,price,quantity,image\n007,1234.5,2000,\n{}", ",,,a.jpg\n".repeat(1_000));
     assert!(notes(&images).ends_with("21, 22, and 980 more"));

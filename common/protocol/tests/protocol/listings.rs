@@ -129,6 +129,7 @@ fn every_value_of_a_change_is_in_its_command_and_in_the_body_that_sends_it_on() 
             &format!("set A --quantity 9 --price 2.50 {flags} --open false --if-version 7"),
         ),
         (r#""action":"reprice","price":2.5"#, "reprice A 2.50"),
+        (r#""action":"set","on_hand":5"#, "set A --on-hand 5"),
         (RESTOCK, "restock A 2"),
         (LOWER, "lower A 1 --if-version 7"),
         (r#""action":"remove""#, "remove A"),
@@ -146,5 +147,7 @@ fn the_schema_of_a_maximum_allows_exactly_what_a_change_accepts() {
     let is_accepted = |max| listing(&format!(r#""action":"set","max_quantity":{max}"#)).is_ok();
     assert_eq!([0, 1, STOCK_QUANTITY_MAX, STOCK_QUANTITY_MAX + 1].map(is_accepted), [false, true, true, false]);
     assert_eq!(*number, json!({"type": "integer", "format": "int64", "minimum": 1, "maximum": STOCK_QUANTITY_MAX}));
+    let refusal = listing(r#""action":"set","max_quantity":0"#).unwrap_err().message;
+    assert!(refusal.contains(&format!("must be from 1 to {STOCK_QUANTITY_MAX},")), "{refusal}");
     assert_eq!(*word, json!({"type": "string", "enum": ["none"]}));
 }

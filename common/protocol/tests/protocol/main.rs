@@ -2,6 +2,7 @@
 
 mod bodies;
 mod delay_budget;
+mod events;
 mod import_rules;
 mod imports;
 mod listings;

@@ -116,6 +116,18 @@ fn every_error_kind_has_its_documented_status() {
             assert_eq!(kind.status().to_string(), cells[2], "{name}");
         }
     }
+    assert_eq!(serde_json::from_str::<ErrorKind>("\"of_a_later_release\"").unwrap().status(), 500);
+}
+
+#[test]
+fn of_the_errors_of_a_change_of_members_or_of_the_leader_only_a_busy_cluster_invites_a_retry() {
+    for (kind, status, retry_after) in [
+        (ErrorKind::MembershipBusy, 503, Some(1)),
+        (ErrorKind::MembershipConflict, 409, None),
+        (ErrorKind::TransferFailed, 409, None),
+    ] {
+        assert_eq!((kind.status(), kind.retry_after_secs()), (status, retry_after), "{kind:?}");
+    }
 }
 
 #[test]
@@ -234,6 +246,8 @@ fn stocks_are_the_same_in_toml_and_in_csv() {
     let csv = "# from a spreadsheet\r\nName,Quantity,Price,max_quantity\r\n\"A\", 1000, 1.50, 2000\r\n\r\nB,0,2,\r\n";
     let stocks = parse_stocks(toml).unwrap();
     assert_eq!(parse_stocks(csv).unwrap(), stocks);
+    // With a shared key, only the first stock would be listed.
+    assert_ne!(stocks[0].key, stocks[1].key);
     let commands: Vec<String> = stocks.iter().map(command_line).collect();
     let first = "bazaar stocks add A --price 1.50 --quantity 1000 --max-quantity 2000";
     assert_eq!(commands, [first, "bazaar stocks add B --price 2.00 --quantity 0"]);
@@ -264,13 +278,17 @@ fn every_fault_in_a_file_with_stocks_is_named_with_its_line() {
         assert!(error(empty).starts_with("no stocks"), "{empty:?}");
     }
     assert!(error("[[stock]]\nname = ").starts_with("line 2, column 8: "));
+    assert!(!error("[[stock]]\nname = A_1").contains("has the character"));
     assert_eq!(error("[[stocks]]"), "line 1: expected [[stock]], got \"stocks\"");
 }
 
 #[test]
 fn an_error_tells_the_client_the_available_quantity_or_the_price() {
     assert_eq!(ApiError::from(Rejection::InsufficientQuantity { available: 3 }).available, Some(3));
-    assert_eq!(ApiError::from(Rejection::NotABuy).available, Some(0));
+    for (rejection, available) in [(Rejection::NotABuy, 0), (Rejection::ReturnLimit { available: 2 }, 2)] {
+        let error = ApiError::from(rejection);
+        assert_eq!((error.kind, error.available), (ErrorKind::ReturnLimit, Some(available)));
+    }
     let price = Cents::new(7).unwrap();
     assert_eq!(ApiError::from(Rejection::PriceLimit { price }).price, Some(price));
 }
@@ -290,6 +308,7 @@ fn a_rejected_basket_tells_the_client_what_is_wrong_with_each_line() {
         ],
     });
     assert_eq!(serde_json::json!(RejectionView::from(error)), expected);
+    assert_eq!(ApiError::from(RejectedLines(vec![(4, dear)])).message, format!("basket rejected: lines[4]: {dear}"));
 }
 
 #[test]

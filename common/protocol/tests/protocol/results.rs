@@ -10,14 +10,17 @@ use bazaar_protocol::{
     internal::Serving,
     limits::READS_ORDERS_MAX,
     operations::{describe, kind},
-    query::{BasketById, FindEvents, FindOrders, OrderByNumber, OrdersAfter, Query, ReadOrder, StocksChangedAfter},
+    query::{
+        BasketById, FindEvents, FindOrders, NewestOrder, OrderByNumber, OrdersAfter, OutcomeByKey, Query, ReadOrder,
+        RejectedLinesOf, StocksChangedAfter,
+    },
 };
 use bazaar_shop::{
-    Cents, KeyScope, Listing, ListingChange, Operation, Order, Quantity, Side, Stock, Timestamp, Trade,
+    Cents, KeyScope, Listing, ListingChange, Operation, Order, Quantity, Sellers, Side, Stock, Timestamp, Trade,
     feed::{Event, EventType, OtherEvent, Progress},
     filter::{AccountFilter, OpenHolds},
     limits::STOCK_NAME_BYTES_MAX,
-    operation::{Actor, BasketAction, BasketRequest, Return},
+    operation::{Actor, BasketAction, BasketRequest, NewBasket, Return},
     order::Decision,
 };
 use serde_json::json;
@@ -86,7 +89,9 @@ fn a_basket_is_described_as_a_hold_only_if_it_is_one_and_its_account_counts_as_s
         body.hold_seconds = hold_seconds;
         let basket = body.with_key("k".parse().unwrap());
         assert!(!basket.is_account_implied);
-        assert_eq!(describe(&Operation::Basket(basket)), expected);
+        assert_eq!(describe(&Operation::Basket(basket.clone())), expected);
+        let large = Operation::Basket(NewBasket { lines: basket.lines.repeat(2), ..basket });
+        assert_eq!((kind(&large), describe(&large)), ("baskets", expected.replace("buy 3 A", "2 lines")));
     }
 }
 
@@ -96,8 +101,20 @@ fn the_log_names_the_kind_of_an_operation_and_what_it_does() {
     let on_basket =
         |action| Operation::OnBasket(BasketRequest { key: key(), id: 7, action, actor: Actor::Token, lines: None });
     let refund = Return { key: key(), number: 9, quantity: Quantity::new(2).ok(), restock: true, actor: Actor::Token };
+    let listing = |change| Listing::new(key(), "A".parse().unwrap(), change).into();
+    let price = Cents::new(250).unwrap();
+    let list = |max_quantity| ListingChange::List {
+        price,
+        quantity: 9,
+        max_quantity,
+        sellers: Sellers::Anyone,
+        max_per_account: None,
+    };
     for (operation, expected) in [
-        (Listing::new(key(), "A".parse().unwrap(), ListingChange::Remove).into(), "listings: remove A"),
+        (listing(list(None)), "listings: list A: 9 at 2.50"),
+        (listing(list(Some(20))), "listings: list A: 9 at 2.50, at most 20"),
+        (listing(ListingChange::Reprice { price }), "listings: reprice A to 2.50"),
+        (listing(ListingChange::Remove), "listings: remove A"),
         (on_basket(BasketAction::Confirm { version: None }), "baskets: confirm basket 7"),
         (on_basket(BasketAction::Cancel), "baskets: cancel basket 7"),
         (on_basket(BasketAction::Change { lines: None, hold_seconds: Some(1) }), "baskets: change basket 7"),
@@ -159,6 +176,9 @@ fn every_query_has_a_cost_and_a_long_search_gets_a_request_to_itself() {
         (Query::Changed(StocksChangedAfter(7)), READS_ORDERS_MAX),
         (Query::Order(OrderByNumber(7)), 1),
         (Query::Basket(BasketById(7)), READS_ORDERS_MAX / 64),
+        (Query::Outcome(OutcomeByKey("k".parse().unwrap())), 1),
+        (Query::Newest(NewestOrder), 1),
+        (Query::Rejected(RejectedLinesOf("k".parse().unwrap())), READS_ORDERS_MAX / 64),
         (holds(1), 32),
         (holds(33), 33),
     ] {

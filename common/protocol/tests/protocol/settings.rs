@@ -17,6 +17,8 @@ fn parse(text: &str) -> Result<ClusterConfig, String> {
 fn replicas_are_sorted_and_share_neither_an_id_nor_an_address() {
     let ids = parse(&replica(7, [0; 3])).unwrap().replicas.into_iter().map(|replica| replica.id);
     assert!(ids.eq([2, 7]));
+    let unknown = parse(&replica(7, [0; 3])).unwrap().replica(5).unwrap_err();
+    assert_eq!(unknown.to_string(), "unknown replica 5; the configuration has 2, 7");
     for (others, error) in [
         (replica(2, [0; 3]) + &replica(7, [0; 3]), "replica.id: duplicate id 2"),
         (replica(1, [3, 0, 0]), "service of replica 1 and admin of replica 2 have the same address h:3"),

@@ -49,6 +49,25 @@ fn the_survivors_tell_the_whole_election_with_each_cause_before_its_effect() {
 }
 
 #[test]
+fn the_old_leader_is_known_from_its_own_election_or_transfer() {
+    for own in [Elected, EventDetails::transferring(2, TransferCause::Request)] {
+        let found = failovers(vec![(3, 99, 7, own), (2, 9_006, 8, Elected)]);
+        assert_eq!(Vec::from_iter(found.iter().map(|it| (it.old_leader, it.old_term, it.leader))), [(3, 7, 2)]);
+    }
+}
+
+#[test]
+fn a_step_of_the_frontend_names_the_replica_that_it_is_about() {
+    for (action, sentence) in [
+        (Action::TradesStalled, "trades began to wait, because replica 3 did not respond"),
+        (Action::RouteLost, "the frontend stopped sending trades to replica 3"),
+        (Action::TradeAcknowledged, "replica 3 acknowledged its first trade"),
+    ] {
+        assert_eq!(Step::new(9_000.0, 3, action).to_string(), sentence);
+    }
+}
+
+#[test]
 fn the_first_election_of_a_cluster_is_no_failover() {
     assert_eq!(failovers(vec![(3, 90, 1, StoodForElection), (3, 99, 1, Elected)]), []);
 }
@@ -77,6 +96,10 @@ fn a_transfer_is_the_cause_only_of_the_election_that_it_has_started() {
     assert_eq!(failovers(events.clone())[0].caused(), Some(9_001.0));
     let first = failovers(events.clone()).remove(0).steps.remove(0);
     assert_eq!(first.action, Action::Transferred { to: 2, reason: "requested by an operator".into() });
+    assert_eq!(first.to_string(), "replica 3 asked replica 2 to take over: requested by an operator");
+    // The successor stood because it had lost its leader.
+    let noticed = (2, 9_003, 7, LeaderLost { leader: 3, exited: true });
+    assert_eq!(failovers([events.clone(), vec![noticed]].concat())[0].caused(), Some(9_003.0));
     let started = || Started { starts: 2, last_entry_unix_ms: None };
     let failed = || TransferFailed { reason: "timeout".into() };
     for (other, is_cause) in [

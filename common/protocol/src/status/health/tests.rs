@@ -56,11 +56,13 @@ fn machines_that_disagree_degrade_the_cluster() {
     first.health.as_mut().unwrap().disagreement = Some("other tokens".into());
     let found = assess(&[first, follower(2), leader()], None, &ready());
     assert_eq!(found.summary, "Degraded: replica 3 leads term 7; can lose 1 more replica; other tokens");
+    assert_eq!(found.findings[0].suspects, [].into(), "either machine may be the wrong one");
 }
 
 #[test]
 fn without_reports_the_state_is_unknown() {
-    assert_eq!(assess(&[], None, &ready()).state, ClusterState::Unknown);
+    let found = assess(&[], None, &ready());
+    assert_eq!((found.state, found.blocker), (ClusterState::Unknown, None));
 }
 
 #[test]
@@ -69,7 +71,7 @@ fn a_frontend_speaks_for_a_leader_that_refuses_the_caller() {
     let reports = [follower(1), follower(2), refusing(3)];
     let found = assess(&reports, None, &ready());
     assert_eq!(found.summary, "Degraded: frontend a:1 accepts trades; replica 3: not permitted");
-    assert_eq!(found.state, ClusterState::Degraded);
+    assert_eq!((found.state, found.blocker), (ClusterState::Degraded, None));
     assert_eq!(assess(&reports, None, &[frontend("a:1", Some("no leader"))]).state, ClusterState::Unknown);
     assert_eq!(
         assess(&[1, 2, 3].map(refusing), None, &ready()).state,
@@ -82,9 +84,13 @@ fn a_frontend_speaks_for_a_leader_that_refuses_the_caller() {
 fn no_leader_and_a_leader_that_is_not_ready_are_unavailable() {
     let found = assess(&[follower(1), follower(2), replica(3, Role::Candidate, None)], None, &ready());
     assert!(found.summary.starts_with("Unavailable: no leader: 3 voting replicas reachable"), "{}", found.summary);
+    assert_eq!((found.blocker, found.next_steps), (Some(Blocker::Leader), vec![NextStep::AwaitLeader]));
+    assert_eq!(found.findings, [FindingView { what: "an election is in progress".into(), suspects: [].into() }]);
     let mut unready = leader();
     unready.health.as_mut().unwrap().ready = false;
-    assert_eq!(assess(&[follower(1), follower(2), unready], None, &ready()).state, ClusterState::Unavailable);
+    let found = assess(&[follower(1), follower(2), unready], None, &ready());
+    assert_eq!(found.state, ClusterState::Unavailable);
+    assert_eq!(found.summary, "Unavailable: replica 3 leads term 7 but does not accept trades yet");
 }
 
 #[test]
@@ -154,7 +160,9 @@ fn a_replica_with_a_problem_is_not_a_spare_whoever_reports_it() {
     }
     let mut stuck = follower(1);
     stuck.health.as_mut().unwrap().ready = false;
-    assert_eq!(assess(&[stuck, follower(2), leader()], None, &ready()).state, ClusterState::Degraded);
+    let found = assess(&[stuck, follower(2), leader()], None, &ready());
+    assert_eq!(found.state, ClusterState::Degraded);
+    assert_eq!(found.findings[0].what, "replica 1 is not keeping up with replica 3");
 }
 
 #[test]
@@ -305,6 +313,8 @@ fn a_starved_replica_is_named_and_degrades_the_cluster_if_it_leads() {
     ] {
         let found = assess(&reports, None, &ready());
         assert_eq!((found.state, &found.findings[0].suspects), (state, &[Process::Replica(id)].into()));
+        let what = format!("replica {id} is short of CPU or blocked on I/O (its timers fire 200 ms late)");
+        assert_eq!(found.findings[0].what, what);
     }
 }
 

@@ -83,13 +83,16 @@ fn full_disks_block_trades_and_each_replica_says_what_it_lacks() {
     let found = assess(&reports, None, &ready());
     assert_eq!((found.blocker, found.next_steps), (Some(Blocker::NoSpace), vec![NextStep::MakeSpace]));
     assert_eq!(findings(&reports, None), ["1 blames 1", "3 blames 3"]);
+    assert!(found.summary.starts_with("Unavailable: replica 3 leads, but too few replicas have free disk space"));
 }
 
 #[test]
 fn a_voter_that_no_trading_frontend_reaches_is_not_a_spare() {
     let reaching = |id| FrontendReport { round_trips_ms: [(id, 1.0)].into(), ..frontend("a:1", None) };
     let missing = FrontendReport { unreachable: [1].into(), ..reaching(3) };
-    for (other, spare) in [(reaching(2), "cannot lose another"), (reaching(1), "can lose 1 more")] {
+    for (other, spare) in
+        [(reaching(2), "cannot lose another replica; no frontend reaches replica 1"), (reaching(1), "can lose 1 more")]
+    {
         let summary = assess(&[follower(1), follower(2), leader()], None, &[missing.clone(), other]).summary;
         assert!(summary.contains(spare), "{summary}");
     }
@@ -172,4 +175,30 @@ fn a_replica_that_has_missed_a_restore_is_replaced_even_while_the_catalog_is_dow
         [of_cluster(follower(1), "old"), of_cluster(follower(2), "restored-2"), of_cluster(leader(), "restored-2")];
     let steps = assess(&reports, Some(&CatalogProblem::Absent(Absence::Paused)), &ready()).next_steps;
     assert!(steps.contains(&NextStep::ReplaceOld(1, "old".parse().unwrap())), "{steps:?}");
+}
+
+#[test]
+fn a_replica_without_a_vote_is_replaced_even_while_the_leader_accepts_no_trades() {
+    let full = changed(leader(), |it| it.no_space = true);
+    for (leader, blocker) in [(unready(leader()), Blocker::Leader), (full, Blocker::NoSpace)] {
+        let found = assess(&[replica(1, Role::Joining, None), follower(2), leader], None, &ready());
+        assert_eq!(found.blocker, Some(blocker));
+        assert!(found.next_steps.contains(&NextStep::Replace(1)), "{:?}", found.next_steps);
+    }
+}
+
+#[test]
+fn the_words_and_the_command_of_a_step_name_its_process() {
+    for (step, words, command) in [
+        (NextStep::Add(4), "replica 4 has no vote", Some("members add 4")),
+        (NextStep::Transfer(2), "transfer leadership", Some("members transfer 2")),
+        (NextStep::CheckDisk(2), "check the disk of replica 2;", None),
+        (NextStep::ChooseCluster(2), "replica 2 and another replica have the data of different clusters", None),
+        (NextStep::AwaitLeader, "in a few seconds, check the network between the replicas", None),
+        (NextStep::CheckFrontend(Process::Frontend("b:1".into())), "check frontend b:1 and its network", None),
+    ] {
+        let sentence = step.sentence(|process| Audience::Operator.name(process));
+        assert!(sentence.contains(words), "{sentence}");
+        assert_eq!(step.command().as_deref(), command);
+    }
 }

@@ -205,7 +205,14 @@ fn an_election_has_only_the_cause_and_the_duration_that_the_records_prove() {
     assert_eq!(election(new().notice(2, false).elect(3, &[1, 2])), unexplained(3));
     let transfer = EventDetails::transferring(1, TransferCause::Request);
     assert_eq!(new().note(3, transfer.clone()).elect(1, &[2, 3]).incidents()[0].kind, Kind::Transfer);
+    let failed = TransferFailed { reason: "timeout".into() };
+    assert_eq!(election(new().note(3, transfer.clone()).note(3, failed).elect(1, &[2, 3])), unexplained(1));
     assert_eq!(election(new().note(3, transfer).elect(2, &[1, 3])), unexplained(2));
+    let mut night = Night { term: 2, ..new() };
+    assert_eq!(
+        election(night.note(3, SteppedDown { successor: Some(2) })),
+        unexplained(2) + "; the time is that at which replica 3 learned of it"
+    );
     // The follower's clock is behind.
     let mut night = Night { term: 2, ..new() };
     assert_eq!(election(night.note(1, LeaderChanged { leader: Some(2) }).note(2, Elected)), unexplained(2));
@@ -262,4 +269,29 @@ fn a_full_screen_keeps_the_newest_entries_and_the_timeline_and_drops_what_was_pl
     assert_eq!(hidden(&entries(&[(Kind::Return, 1), (Kind::Restart, SHOWN_MAX)])), [1]);
     let repeat = |it: Incident| Incident { replicas: [1].into(), duration_ms: Some(99 - it.at), ..it };
     assert_eq!(hidden(&Vec::from_iter(entries(&[(Kind::LostContact, SHOWN_MAX + 1)]).into_iter().map(repeat))), [0]);
+}
+
+#[test]
+fn a_transfer_is_planned_only_if_an_operator_or_the_configuration_has_asked_for_it() {
+    use TransferCause::*;
+    for (causes, intent) in [
+        ([Stop, Removal, Request, Preference], Intent::Planned),
+        ([NoFrontend, HungDisk, BadData, Repair], Intent::Failure),
+    ] {
+        for cause in causes {
+            let found = Night::new().note(3, EventDetails::transferring(1, cause)).elect(1, &[2, 3]).incidents();
+            assert_eq!(found[0].intent, intent, "{cause:?}");
+        }
+    }
+}
+
+#[test]
+fn starts_for_the_same_reason_are_one_entry_that_stands_out_unless_they_were_planned() {
+    for (reason, title, stands_out) in [
+        (ReadFailed, "replicas 1 and 2 started again after a failed disk read", true),
+        (Stopping, "replicas 1 and 2 started after a requested stop", false),
+    ] {
+        let found = Night::new().note(1, reason.clone()).note(2, reason).start(1).start(2).incidents();
+        assert_eq!(Vec::from_iter(found.iter().map(|it| (it.title(), it.stands_out()))), [(title.into(), stands_out)]);
+    }
 }
