@@ -101,6 +101,16 @@ fn a_count_keeps_the_trades_since_its_reading_and_applies_once() {
     let counted = change_quantity(traded, count).unwrap();
     assert_eq!(counted.on_hand, 5);
     assert_eq!(change_quantity(counted, count), Err(Rejection::StockChanged { version: 3 }));
+    let repriced = change(traded, ListingChange::Reprice { price: Cents::new(7).unwrap() }).unwrap();
+    assert_eq!(change_quantity(repriced, count).map(|stock| stock.on_hand), Ok(5), "a new price moves no units");
+}
+
+#[test]
+fn an_available_quantity_leaves_out_the_held_units_and_a_stock_can_be_lowered_by_all_that_it_has() {
+    let on_hand = |quantity| change_quantity(Stock { held: 3, ..stock(10, None) }, quantity).map(|stock| stock.on_hand);
+    assert_eq!(on_hand(QuantityChange::Available(20)), Ok(23));
+    assert_eq!(on_hand(QuantityChange::Lower(10)), Ok(0));
+    assert_eq!(on_hand(QuantityChange::Lower(11)), Err(Rejection::InsufficientQuantity { available: 10 }));
 }
 
 #[test]

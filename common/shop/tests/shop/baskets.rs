@@ -98,6 +98,7 @@ fn two_tickets_cannot_become_four() {
     shop.settle(id, CONFIRM).unwrap();
     shop.trade(Sell, 2).unwrap();
     assert_eq!(shop.give_back(1, 0), Err(Rejection::InsufficientPosition { available: 0 }));
+    assert_eq!(shop.give_back(1, 1), Err(Rejection::InsufficientPosition { available: 0 }));
 }
 
 #[test]
@@ -105,6 +106,8 @@ fn a_basket_belongs_to_its_token_even_if_an_admin_confirms_it() {
     let mut shop = Shop::new();
     let id = shop.hold(2);
     shop.token = "other";
+    assert_eq!(shop.settle(id, BasketAction::Cancel), Err(Rejection::OtherToken));
+    shop.actor = Actor::Bound("ann".parse().unwrap());
     assert_eq!(shop.settle(id, BasketAction::Cancel), Err(Rejection::OtherToken));
     shop.actor = Actor::Bound("bob".parse().unwrap());
     assert_eq!(shop.settle(id, BasketAction::Cancel), Err(Rejection::BasketNotFound));
@@ -121,6 +124,7 @@ fn accounts_and_keys_do_not_share_rows() {
     let mut shop = Shop::new();
     shop.trade(Buy, 1).unwrap();
     shop.run(Trade { account: "an".parse().ok(), ..trade("of another account", "A", Buy, 2) }.into()).unwrap();
+    shop.basket(&[("B", Buy, 4)], None).unwrap();
     let key = shop.key();
     shop.basket(&[("C", Buy, 1)], None).unwrap();
     shop.basket(&[("A", Buy, 500)], None).unwrap();

@@ -166,7 +166,9 @@ fn a_confirmation_with_a_version_needs_an_open_hold_with_that_version() {
     let [open, confirmed, cancelled] = [1; 3].map(|units| shop.hold(units));
     change_lines(&mut shop, open, &[line(5)]).unwrap();
     shop.settle(confirmed, CONFIRM).unwrap();
-    shop.settle(cancelled, BasketAction::Cancel).unwrap();
+    for _ in 0..2 {
+        shop.settle(cancelled, BasketAction::Cancel).unwrap();
+    }
     for (id, version, expected) in [
         (expired, Some(1), Err(Rejection::HoldExpired)),
         (cancelled, Some(1), Err(Rejection::BasketCancelled)),
@@ -343,6 +345,21 @@ fn sweeps_and_the_number_of_holds_are_bounded() {
         assert_eq!(Vec::from_iter(held), Vec::from_iter(601 - left..=600));
     }
     shop.hold(1);
+
+    // A token gets 7/8 of the slots that the others leave. Here they leave 600, of which it has one.
+    let share = 600 * 7 / 8;
+    for id in 2..share {
+        let token = Some(shop.token.into());
+        shop.memory.state.holds.insert(Hold { id: id + 1_000, made, expires, account: None, token });
+    }
+    let last = shop.hold(1);
+    assert_eq!(shop.basket(&[("A", Buy, 1)], Some(1)), Err(Rejection::TooManyHolds));
+    shop.settle(last, BasketAction::Cancel).unwrap();
+    // Its share of 599 slots is rounded up.
+    for token in ["other", "till"] {
+        shop.token = token;
+        shop.hold(1);
+    }
 }
 
 #[test]

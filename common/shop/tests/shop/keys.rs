@@ -16,6 +16,7 @@ fn a_replayed_key_returns_its_outcome_and_changes_nothing() {
     let mut buy = |quantity| shop.apply(vec![trade("k", "A", Buy, quantity).into()]).remove(0);
     assert!(matches!(buy(30), Decision::Ordered { number: 1, stock_version: 2, .. }));
     assert_eq!([buy(30), buy(31)], [Decision::Replayed(ACCEPTED), Decision::KeyReused]);
+    assert_eq!(buy(31).outcome(), None, "the outcome of the key belongs to another request");
     assert_eq!((shop.units(), shop.memory.state.totals.orders), ((70, 0, 0), 1));
 }
 

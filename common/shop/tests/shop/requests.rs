@@ -46,6 +46,7 @@ fn a_request_about_a_basket_weighs_as_much_as_a_usual_basket_and_its_own_lines()
     assert_eq!(returned([0, 4, 4]).validate().unwrap_err().0, "lines: the index 4 appears twice");
     for (action, lines) in [
         (BasketAction::Change { lines: None, hold_seconds: Some(1) }, 0),
+        (BasketAction::Change { lines: Some(basket(&[Buy; 2], None).lines), hold_seconds: None }, 2),
         (BasketAction::Return { lines: None, restock: true }, 0),
         (returned([0, 4, 5]), 3),
     ] {

@@ -2,7 +2,7 @@
 
 use bazaar_shop::{
     Cents, IdempotencyKey, Listing, ListingChange, Quantity, Reference, Rejection, Side, Stock, StockName, Timestamp,
-    Trade,
+    Trade, codec,
     inventory::{decide, decide_listing},
     limits::{STOCK_QUANTITY_MAX, STOCKS_MAX, TRADE_QUANTITY_MAX},
 };
@@ -210,13 +210,17 @@ fn invalid_quantities_are_rejected() {
             assert!(error.contains(reason), "{text}: {error}");
         }
     }
+    let error = serde_json::from_str::<Quantity>("1000000001").unwrap_err().to_string();
+    assert!(error.contains(", got 1000000001"), "{error}");
     assert_eq!(serde_json::from_str::<Quantity>("1000000000").unwrap().get(), TRADE_QUANTITY_MAX);
 }
 
 #[test]
 fn invalid_prices_are_rejected() {
     let range = "price must be from 0 to 1000000000, with at most two decimals";
-    for (text, reason) in [("1.005", range), ("-1", range), ("1e300", range), ("\"1\"", "invalid type: string")] {
+    for (text, reason) in
+        [("1.005", &*format!("{range}, got 1.005")), ("-1", range), ("1e300", range), ("\"1\"", "invalid type: string")]
+    {
         let error = serde_json::from_str::<Cents>(text).unwrap_err().to_string();
         assert!(error.starts_with(reason), "{text}: {error}");
     }
@@ -227,6 +231,8 @@ fn no_part_of_a_name_climbs_out_of_its_path() {
     for name in ["../a", "a/../b", "a../"] {
         assert_eq!(StockName::new(name).unwrap_err().to_string(), "stock name must not contain '../'");
     }
+    let dots = StockName::new("..").unwrap().check_listable().unwrap_err();
+    assert_eq!(dots.0, "the name of a new stock must contain a letter or a digit, got '..'");
 }
 
 #[test]
@@ -259,7 +265,9 @@ fn times_have_milliseconds_and_round_trip() {
         let time = Timestamp::from_millis(millis);
         assert_eq!(serde_json::to_value(time).unwrap(), text);
         assert_eq!(text.parse::<Timestamp>().unwrap(), time);
+        assert_eq!(codec::decode::<Timestamp>(&codec::encode(&time)).unwrap(), time);
     }
+    assert_eq!("today".parse::<Timestamp>().unwrap_err().0, "expected a time such as 2026-03-01T09:30:00Z");
 }
 
 #[test]
