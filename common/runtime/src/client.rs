@@ -274,4 +274,23 @@ mod tests {
             assert!(has_token(&url, true) && !has_token(&url, false), "{url}");
         }
     }
+
+    #[test]
+    fn a_failure_shows_whether_a_process_is_down_silent_or_needs_an_operator() {
+        let api = |kind| CallError::Api(ApiError::new(kind, "no"));
+        let why = || "why".to_owned();
+        for (error, absence, needs_operator) in [
+            (CallError::Refused, Some(Absence::Down(why())), false),
+            (CallError::Timeout, Some(Absence::Silent(why())), false),
+            (CallError::Broken("reset".into()), Some(Absence::Silent(why())), false),
+            (CallError::Untrusted(rustls::Error::DecryptError), Some(Absence::Denied(why())), true),
+            (api(ErrorKind::Forbidden), Some(Absence::Denied(why())), true),
+            (api(ErrorKind::InvalidRequest), Some(Absence::Denied(why())), true),
+            (api(ErrorKind::Unauthenticated), Some(Absence::Denied(why())), false),
+            (api(ErrorKind::WrongCluster), None, true),
+            (api(ErrorKind::NoLeader), None, false),
+        ] {
+            assert_eq!((error.absence(why()), error.needs_operator()), (absence, needs_operator), "{error:?}");
+        }
+    }
 }

@@ -57,7 +57,8 @@ mod tests {
             warning(directory.path(), now)
         };
         assert_eq!(warning(&directory.path().join("missing"), now), None);
-        assert!(add("a.backup", 49).unwrap().contains("no backup for 49 hours"));
+        let expected = format!("no backup for 49 hours in {};", directory.path().display());
+        assert!(add("a.backup", 49).unwrap().starts_with(&expected));
         assert!(add("b.backup.partial", 1).is_some());
         assert_eq!(add("b.backup", 25), None);
     }

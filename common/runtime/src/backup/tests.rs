@@ -100,6 +100,7 @@ fn every_flipped_byte_is_detected_and_one_in_a_file_is_located() {
             let reason = match position {
                 0..13 => "not a bazaar backup",
                 _ if (orders..orders + 11).contains(&position) => "corrupt: checksum mismatch in file '000012.sst'",
+                _ if position == archive.len() - 1 => "corrupt: the final checksum does not match",
                 _ => "corrupt: ",
             };
             assert!(error.starts_with(reason), "byte {position} ^ {flip:02x}: {error}");
@@ -110,6 +111,7 @@ fn every_flipped_byte_is_detected_and_one_in_a_file_is_located() {
 #[test]
 fn a_backup_is_an_ordinary_tar_archive_with_the_manifest_first() {
     let bytes = small();
+    assert!(bytes.len().is_multiple_of(512) && bytes.ends_with(&[0; 1_024]), "tar ends with two empty blocks");
     let mut archive = tar::Archive::new(&bytes[..]);
     let paths: Vec<_> = archive.entries().unwrap().map(|entry| entry.unwrap().path().unwrap().into_owned()).collect();
     let expected = ["manifest.json", "manifest.b3", "state/000012.sst", "state/CURRENT", "state/empty", "archive.b3"];
@@ -195,6 +197,15 @@ fn every_truncation_is_reported_as_one() {
     for length in 0..archive.len() {
         let error = read_archive(&archive[..length], |_| Ok(io::sink())).unwrap_err();
         assert!(matches!(error, ArchiveError::Truncated(_)), "{length} of {}: {error}", archive.len());
+    }
+    let orders = archive.windows(11).position(|window| window == b"some orders").unwrap();
+    for (length, expected) in [
+        (orders - 1, "the header of 'state/000012.sst'"),
+        (orders + 4, "file '000012.sst', of which 7 bytes are missing"),
+        (orders + 12, "file '000012.sst'"),
+    ] {
+        let error = read_archive(&archive[..length], |_| Ok(io::sink())).unwrap_err();
+        assert!(matches!(&error, ArchiveError::Truncated(part) if part == expected), "{error}");
     }
 }
 

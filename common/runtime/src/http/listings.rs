@@ -155,10 +155,11 @@ mod tests {
 
     #[tokio::test]
     async fn a_batch_with_if_match_or_of_the_wrong_size_is_rejected() {
+        let got = |count: usize| format!("changes: expected 1 to {BATCH_LISTINGS_MAX}, got {count}");
         for (header, count, reason) in [
             ("if-match", 1, "a stock change cannot have If-Match"),
-            ("x-other", 0, "changes: expected 1 to"),
-            ("x-other", BATCH_LISTINGS_MAX + 1, "changes: expected 1 to"),
+            ("x-other", 0, &got(0)),
+            ("x-other", BATCH_LISTINGS_MAX + 1, &got(BATCH_LISTINGS_MAX + 1)),
         ] {
             let body = json!({"changes": vec![removal(); count]}).to_string();
             let request = Request::post("/").header(header, "\"1\"").body(body.into()).unwrap();
@@ -191,5 +192,14 @@ mod tests {
         let body = axum::body::to_bytes(response.into_body(), usize::MAX).await.unwrap();
         let Data::<[ErrorBody; 1]> { data: [result] } = serde_json::from_slice(&body).unwrap();
         assert_eq!(result.error.kind, ErrorKind::StockNotFound);
+    }
+
+    #[tokio::test]
+    async fn an_invalid_change_rejects_its_batch_with_its_index_and_reason() {
+        let invalid = json!({"action": "remove", "name": "B", "quantity": 1});
+        let reason = serde_json::from_value::<ListingBody>(invalid.clone()).unwrap().change().unwrap_err().message;
+        let request = Request::post("/").body(json!({"changes": [removal(), invalid]}).to_string().into()).unwrap();
+        let ApiFailure(error) = change_all(&Deciding(None), &Sender::Unrestricted, request).await.unwrap_err();
+        assert_eq!((error.kind, error.message), (ErrorKind::InvalidRequest, format!("changes[1]: {reason}")));
     }
 }

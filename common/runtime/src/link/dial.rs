@@ -205,7 +205,7 @@ mod tests {
             assert!(!dial(&mut dialers[0], "theirs").await);
             let [failure, end] = &logged()[..] else { panic!("expected two lines") };
             assert!(failure.starts_with("WARN cannot connect to replica-1; retrying"), "{failure}");
-            assert!(failure.contains("belongs to cluster ours, not to theirs"), "{failure}");
+            assert!(failure.contains("replica-1 belongs to cluster ours, not to theirs"), "{failure}");
             assert_eq!(*end, format!("INFO connected to replica-1 address={address:?}"));
         });
     }

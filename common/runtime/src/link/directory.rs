@@ -514,8 +514,11 @@ pub(super) mod tests {
             Err(CallError::Api(wrong_cluster(Identity::Replica(1), &other.parse().unwrap(), &"a".parse().unwrap())))
         };
         for (health, expected) in [
-            ([empty(), empty(), empty()], "no replica has the data of cluster a;"),
-            ([of("b"), of("b"), DOWN], "the replicas belong to cluster b, not to a;"),
+            (
+                [empty(), empty(), empty()],
+                format!("no replica has the data of cluster a; {LOST_CLUSTER_HINT}").as_str(),
+            ),
+            ([of("b"), of("b"), DOWN], &format!("the replicas belong to cluster b, not to a; {LOST_CLUSTER_HINT}")),
             ([of("b"), of("c"), DOWN], "most replicas reject this process (replica 1: "),
             ([forbidden(), forbidden(), forbidden()], "most replicas reject this process (replica 1: "),
             ([empty(), empty(), DOWN], "none"),

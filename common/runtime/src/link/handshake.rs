@@ -157,6 +157,8 @@ pub(super) async fn upgrade(
 
 #[cfg(test)]
 mod tests {
+    use std::time::Instant;
+
     use bazaar_protocol::internal::ClientHello;
     use tokio::{
         io::{AsyncReadExt, AsyncWriteExt},
@@ -164,9 +166,15 @@ mod tests {
     };
 
     use super::*;
-    use crate::security::tls::Connector;
+    use crate::{
+        client::CONNECT_TIMEOUT,
+        link::{Dialer, FRAME_BYTES_MAX},
+        security::tls::Connector,
+        testing::wait_until,
+    };
 
     const OWN: Identity = Identity::Replica(1);
+    const SWITCHING: &str = "HTTP/1.1 101 Switching\r\nconnection: upgrade\r\nupgrade: a\r\nx-cluster-id: a\r\n\r\n";
 
     fn hello() -> Hello<ClientHello> {
         let details = ClientHello { wants_status: true };
@@ -250,9 +258,8 @@ mod tests {
         let address = listener.local_addr().unwrap().to_string();
         let mut connection = Connection::open(&Connector::default(), &address, "").await.unwrap();
         let mut upgrading = std::pin::pin!(upgrade(&mut connection, hello().request(&address)));
-        let response = "HTTP/1.1 101 Switching\r\nconnection: upgrade\r\nupgrade: a\r\nx-cluster-id: a\r\n\r\n";
         let respond = async {
-            let stream = respond(&listener, response).await;
+            let stream = respond(&listener, SWITCHING).await;
             tokio::time::sleep(std::time::Duration::from_millis(20)).await;
             stream
         };
@@ -263,5 +270,45 @@ mod tests {
         stream.write_u8(7).await.unwrap();
         let (mut upgraded, cluster) = upgrading.await.unwrap();
         assert_eq!((upgraded.read_u8().await.unwrap(), &*cluster), (7, "a"));
+    }
+
+    /// Whether a link that gets only the length of a frame waits for the rest, instead of closing.
+    async fn awaits_frame<Out, In>(link: &Link<Out, In>) -> bool {
+        wait_until("the length is read", || link.partly_received_bytes() > 0 || !link.is_open()).await;
+        link.partly_received_bytes() > 0
+    }
+
+    #[tokio::test]
+    async fn a_listener_takes_frames_up_to_the_limit_of_the_protocol() {
+        for (bytes, is_taken) in [(ClientHello::UP_BYTES_MAX, true), (ClientHello::UP_BYTES_MAX + 1, false)] {
+            let start = Instant::now();
+            let (response, link) = hello().accept(&"a".parse().unwrap());
+            let (near, mut far) = tokio::io::duplex(4_096);
+            far.write_u32(bytes.try_into().unwrap()).await.unwrap();
+            assert!(response.extensions().get::<Upgrade>().unwrap().0.try_send(Box::new(near)).is_ok());
+            // A stalled machine closes any link.
+            assert!(awaits_frame(&link).await == is_taken || start.elapsed() >= CONNECT_TIMEOUT, "{bytes}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_dialer_takes_frames_up_to_the_limit_of_all_links() {
+        for (bytes, is_taken) in [(FRAME_BYTES_MAX, true), (FRAME_BYTES_MAX + 1, false)] {
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let address = listener.local_addr().unwrap().to_string();
+            let _server = tokio::spawn(async move {
+                let mut stream = respond(&listener, SWITCHING).await;
+                stream.write_u32(bytes.try_into().unwrap()).await.unwrap();
+                stream
+            });
+            let start = Instant::now();
+            let mut dialer = Dialer::new(Connector::default(), Identity::Frontend, OWN, address);
+            let found = match dialer.dial(hello().details, None).await {
+                Ok(link) => Ok(awaits_frame(&link).await),
+                Err(error) => Err(error),
+            };
+            // A stalled machine fails any handshake.
+            assert!(found == Ok(is_taken) || start.elapsed() >= CONNECT_TIMEOUT, "{bytes}: {found:?}");
+        }
     }
 }

@@ -369,6 +369,9 @@ mod tests {
         let replicas = replicas(FRONTEND);
         let hour = Duration::from_hours(1);
         assert!(replicas.leaderless_for().is_some());
+        let second = Duration::from_secs(1);
+        *replicas.lost_leader_at.lock() = Some(Instant::now() - second);
+        assert!(replicas.leaderless_for() >= Some(second));
         let marked = Some(Instant::now() + hour);
         *replicas.lost_leader_at.lock() = marked;
         report(&replicas, 1, following(3, 5));
@@ -377,6 +380,21 @@ mod tests {
         assert_eq!(replicas.leaderless_for(), None);
         replicas.update(|directory| directory.failed(3, CallError::Refused));
         assert!(replicas.leaderless_for().is_some());
+    }
+
+    #[tokio::test]
+    async fn the_longest_round_trip_is_that_of_the_farthest_open_link() {
+        let replicas = replicas(FRONTEND);
+        assert_eq!(replicas.longest_round_trip(), Duration::ZERO);
+        let links = [(1, 20), (2, 70), (3, 40)].map(|(id, ms)| {
+            let link = unconnected(None);
+            link.shared.pulse.lock().measured(Duration::from_millis(ms));
+            replicas.links.lock().insert(id, link.sender());
+            link
+        });
+        assert_eq!(replicas.longest_round_trip(), Duration::from_millis(70));
+        links[1].close();
+        assert_eq!(replicas.longest_round_trip(), Duration::from_millis(40));
     }
 
     #[tokio::test]

@@ -214,3 +214,14 @@ async fn a_message_carries_the_id_of_its_request_up_to_a_limit() {
         assert_eq!(found.as_ref().map(RequestId::as_str), is_kept.then_some(id.as_str()));
     }
 }
+
+#[tokio::test]
+async fn a_round_trip_is_the_time_since_the_ping_that_a_pong_returns() {
+    let link: Link<(), ()> = unconnected(None);
+    let age = || link.shared.opened_at.elapsed();
+    let sent_at = age();
+    crate::testing::wait_until("time passes", || age() > sent_at + Duration::from_millis(1)).await;
+    let before = age();
+    link.shared.handle(Frame::<()>::Pong { sent_at });
+    assert!((before..=age()).contains(&(sent_at + link.round_trip().unwrap())));
+}

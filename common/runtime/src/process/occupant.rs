@@ -61,6 +61,7 @@ mod tests {
         handles.iter().for_each(|handle| handle.lock_shared().unwrap());
         // The kernel's list can skip a line while other locks come and go.
         assert!((0..100).any(|_| of_lock(locked.path()) == Some(std::process::id())));
+        assert_eq!([Some(47), None].map(name), ["another process (pid 47)", "another process"]);
         assert_ne!(of_lock(free.path()), Some(std::process::id()));
     }
 }

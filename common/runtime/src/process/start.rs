@@ -421,7 +421,8 @@ mod tests {
             );
         }
         for invalid in ["info,openraft=bogus", "=", "=debug", "[request]=debug", "warn debug", "info/text"] {
-            assert!(parse_log_filter(invalid).unwrap_err().to_string().contains("the levels are"), "{invalid}");
+            let error = parse_log_filter(invalid).unwrap_err().to_string();
+            assert!(error.contains(&format!("filter '{invalid}'")) && error.contains("the levels are"), "{error}");
         }
     }
 

@@ -309,7 +309,8 @@ mod tests {
         fs::set_permissions(&foreign, Permissions::from_mode(0o755)).unwrap();
         fs::write(foreign.join("letters.txt"), "private").unwrap();
         let error = DataDir::open(&foreign, "catalog", 1).unwrap_err().to_string();
-        assert!(error.contains("is not a data directory, but contains \"letters.txt\""), "{error}");
+        let reason = format!("{} is not a data directory, but contains \"letters.txt\"", foreign.display());
+        assert!(error.starts_with(&reason), "{error}");
         assert_eq!(DataDir::check(&foreign, "catalog", 1).unwrap_err().to_string(), error);
         assert_eq!((mode(&foreign), fs::read_dir(&foreign).unwrap().count()), (0o755, 1));
     }
@@ -331,7 +332,7 @@ mod tests {
         // A symlink loop, because root can read any file.
         symlink("BAZAAR", directory.path().join("BAZAAR")).unwrap();
         let error = DataDir::open_stopped(directory.path(), "catalog", 1).unwrap_err().to_string();
-        assert!(error.contains("cannot read"), "{error}");
+        assert_eq!(error, format!("cannot read {}", directory.path().join(MARKER).display()));
     }
 
     #[test]
@@ -347,7 +348,7 @@ mod tests {
             fs::write(&marker, flipped).unwrap();
             assert!(!has_marker(directory.path(), "order-replica"), "bit {bit}");
             let error = DataDir::check(directory.path(), "order-replica", 10).unwrap_err().to_string();
-            assert!(error.contains("is corrupt"), "bit {bit}: {error}");
+            assert!(error.starts_with(&format!("{} is corrupt", marker.display())), "bit {bit}: {error}");
         }
     }
 
@@ -360,8 +361,14 @@ mod tests {
             DataDir::check(&directory.path().join("missing"), "catalog", 1).unwrap();
             assert!(DataDir::check(directory.path(), "catalog", 2).unwrap_err().to_string().contains("older version"));
             let refused = |kind, format| DataDir::open(directory.path(), kind, format).unwrap_err().to_string();
-            assert!(refused("catalog", 1).contains("in use"));
+            let shown = directory.path().display();
+            let in_use = format!("the data directory {shown} is in use by another process");
+            assert!(refused("catalog", 1).starts_with(&in_use));
+            let error = DataDir::open_stopped(directory.path(), "catalog", 1).unwrap_err().to_string();
+            assert!(error.starts_with(&in_use) && error.ends_with("; stop it first"), "{error}");
             drop(running);
+            assert!(refused("order-replica", 1).starts_with(&format!("{shown} is the data directory of another")));
+            assert!(refused("catalog", 2).starts_with(&format!("{shown} contains data from")));
             assert!(refused("order-replica", 1).contains("(catalog format 1, expected order-replica format 1)"));
             assert!(refused("catalog", 2).contains("older version (catalog format 1, expected format 2)"));
             fs::write(directory.path().join("BAZAAR"), "catalog format 7\n").unwrap();
@@ -386,7 +393,7 @@ mod tests {
         DataDir::lock_stopped(directory.path()).unwrap();
         symlink("LOCK", directory.path().join("LOCK")).unwrap();
         let error = DataDir::lock_stopped(directory.path()).unwrap_err().to_string();
-        assert!(error.starts_with("cannot read the lock file"), "{error}");
+        assert_eq!(error, format!("cannot read the lock file in {}", directory.path().display()));
     }
 
     #[test]
@@ -404,8 +411,19 @@ mod tests {
             names.iter().for_each(|name| fs::create_dir(directory.path().join(name)).unwrap());
             DataDir::open_stopped(directory.path(), "order-replica", 1).unwrap_err().to_string()
         };
-        assert!(refusal_with(&["catalog"]).ends_with("is not a data directory"));
+        assert_eq!(refusal_with(&["catalog"]), format!("{} is not a data directory", directory.path().display()));
         let error = refusal_with(&["replica-2", "replica-1", "replica-3"]);
         assert!(error.ends_with("; pass one of its subdirectories: replica-1, replica-2, replica-3"), "{error}");
+    }
+
+    #[test]
+    fn a_directory_that_is_missing_or_cannot_be_written_is_named() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("data");
+        let error = DataDir::open_stopped(&path, "catalog", 1).unwrap_err().to_string();
+        assert_eq!(error, format!("directory {} not found", path.display()));
+        fs::create_dir_all(path.join("LOCK")).unwrap();
+        let error = DataDir::open(&path, "catalog", 1).unwrap_err().to_string();
+        assert_eq!(error, format!("cannot write to the data directory {}", path.display()));
     }
 }

@@ -211,7 +211,8 @@ mod tests {
         let with = |free_inodes| Space { size: 1 << 40, free: 1 << 39, free_inodes };
         let rooms = [INODES_MIN, INODES_MIN - 1, 0].map(|inodes| with(inodes).room(0, Reserve::Allocated));
         assert_eq!(rooms, [Room::Enough, Room::Reserve, Room::Exhausted]);
-        assert!(with(INODES_MIN).warning(0).is_some_and(|text| text.contains("inodes")));
+        let warning = format!("only {INODES_MIN} inodes are free on the disk; delete unrelated files");
+        assert_eq!(with(INODES_MIN).warning(0), Some(warning));
         assert!(with(PLENTY_INODES - 1).warning(0).is_some());
     }
 
@@ -319,6 +320,18 @@ mod tests {
             }
             let first = reserve(&disk).ino();
             assert_eq!((disk.check(0), reserve(&disk).ino()), (Room::Enough, first));
+        });
+    }
+
+    #[test]
+    fn a_reserve_that_cannot_be_created_counts_as_released_until_a_later_check_creates_it() {
+        crate::testing::alone(async || {
+            let mut disk = Disk::new(Path::new("."));
+            assert_eq!(disk.reserve, Reserve::Pending);
+            fs::create_dir("reserve").unwrap();
+            assert_eq!((disk.check(0), disk.reserve, disk.file.is_some()), (Room::Enough, Reserve::Released, false));
+            fs::remove_dir("reserve").unwrap();
+            assert_eq!((disk.check(0), disk.reserve, disk.file.is_some()), (Room::Enough, Reserve::Allocated, true));
         });
     }
 

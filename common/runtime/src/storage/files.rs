@@ -94,4 +94,12 @@ mod tests {
         });
         assert!(is_forgotten, "otherwise the thread would never end");
     }
+
+    #[test]
+    fn a_failed_rename_names_its_source_and_then_its_target() {
+        let root = tempfile::tempdir().unwrap();
+        let [from, to] = ["missing", "new"].map(|name| root.path().join(name));
+        let error = rename_durably(&from, &to).unwrap_err().to_string();
+        assert_eq!(error, format!("cannot durably rename {} to {}", from.display(), to.display()));
+    }
 }

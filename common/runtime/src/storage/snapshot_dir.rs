@@ -161,9 +161,13 @@ mod tests {
         let files = dir.files().unwrap();
         fs::write(dir.path.join("CURRENT"), b"MANIFEST-000002\n").unwrap();
         assert!(error(&dir, &files).contains("'CURRENT' has 16 bytes"));
+        fs::write(dir.path.join("CURRENT"), b"cut").unwrap();
+        let [found, expected] = [&b"cut"[..], b"MANIFEST-000001\n"].map(crc32fast::hash);
+        let both = format!("has 3 bytes with checksum {found:08x}, expected 16 bytes with checksum {expected:08x}");
+        assert_eq!(error(&dir, &files), format!("the snapshot is corrupt: 'CURRENT' {both}"));
         fs::remove_file(dir.path.join("CURRENT")).unwrap();
         assert!(error(&dir, &files).contains("'CURRENT' is missing"));
-        assert!(error(&dir, &files[..1]).contains("it has 2 files"));
+        assert!(error(&dir, &files[..1]).ends_with("it has 2 files, expected 1"));
     }
 
     #[test]
@@ -190,6 +194,9 @@ mod tests {
         let file = |number: usize| SnapshotFile { name: number.to_string(), bytes: 1, crc32: 0 };
         let files: Vec<_> = (0..=SNAPSHOT_FILES_MAX).map(file).collect();
         check_manifest(&files[1..]).unwrap();
-        assert!(manifest_error(&files).ends_with(&format!("files, the maximum is {SNAPSHOT_FILES_MAX}")));
+        assert!(
+            manifest_error(&files)
+                .ends_with(&format!("it has {} files, the maximum is {SNAPSHOT_FILES_MAX}", files.len()))
+        );
     }
 }

@@ -78,14 +78,19 @@ fn number_after(text: &str, name: &str) -> Option<f64> {
 mod tests {
     use std::time::Duration;
 
-    use super::{ClockId, clock_gettime, number_after, record_start, render, require_space};
+    use super::{
+        ClockId, STARTED, THREADS, UNIX_EPOCH, clock_gettime, number_after, record_start, render, require_space,
+    };
 
     #[test]
     fn a_full_disk_is_reported_with_both_sizes() {
         let directory = tempfile::tempdir().unwrap();
         require_space(directory.path(), 1).unwrap();
         let error = require_space(directory.path(), u64::MAX).unwrap_err().to_string();
-        assert!(error.contains("18446744073710 MB needed"), "{error}");
+        let free = error.split_once("18446744073710 MB needed, ").and_then(|(_, rest)| rest.strip_suffix(" MB free"));
+        let disk = rustix::fs::statvfs(directory.path()).unwrap();
+        let size_mb = disk.f_blocks * disk.f_frsize / 1_000_000;
+        assert!(free.is_some_and(|free| free.parse().is_ok_and(|mb: u64| mb <= size_mb)), "{error}");
     }
 
     #[test]
@@ -104,6 +109,10 @@ mod tests {
         render(&mut out);
         assert!((before..=cpu()).contains(&number_after(&out, "process_cpu_seconds_total ").unwrap()), "{out}");
         assert!(number_after(&out, "process_resident_memory_bytes ").unwrap() > 1e6, "not in bytes: {out}");
+        let started = STARTED.get().unwrap().duration_since(UNIX_EPOCH).unwrap();
+        assert_eq!(number_after(&out, "process_start_time_seconds "), Some(started.as_secs_f64()));
+        assert_eq!(number_after(&out, "process_max_fds "), Some(rlimit::Resource::NOFILE.get_soft().unwrap() as f64));
+        assert!(out.contains(&format!("# HELP process_threads {}\n", THREADS.help)), "{out}");
         for line in ["# TYPE process_cpu_seconds_total counter\n", "# TYPE process_threads gauge\n"] {
             assert!(out.contains(line), "{line} in {out}");
         }

@@ -422,7 +422,8 @@ mod tests {
     #[test]
     fn a_collector_address_must_be_an_http_url() {
         for url in ["grpc://collector:4317", "localhost:4318", "collector", "/v1/traces", "http://collector:99999"] {
-            assert!(Traces::start(url).unwrap_err().to_string().contains("expected a URL"), "{url}");
+            let error = Traces::start(url).unwrap_err().to_string();
+            assert!(error.contains(&format!("'{url}'; expected a URL")), "{error}");
         }
     }
 
@@ -512,7 +513,9 @@ mod tests {
                     let request = Request::get(format!("{url}/{status}")).body(Bytes::new()).unwrap();
                     let response = futures::FutureExt::now_or_never(client.send_bytes(request)).unwrap().unwrap();
                     assert!(response.status() == status && response.headers()["retry-after"] == "7");
-                    assert_eq!(logged().concat().contains("cannot send traces to the collector"), is_logged);
+                    let log = logged().concat();
+                    assert_eq!(log.contains("cannot send traces to the collector"), is_logged);
+                    assert_eq!(log.contains(&format!("error=status {status}")), is_logged, "{log}");
                 }
             };
             tokio::task::spawn_blocking(export).await.unwrap();

@@ -173,7 +173,10 @@ fn invalid_files_are_rejected() {
         (entry("a b", "x", "\"read\"", ""), "token name must be"),
         (entry("a", "x", "\"admin\"", "account = \"b\""), "token a: the scopes admin and manage act for all accounts"),
         (entry("a", "x", "\"read\"", "account = \"\""), "token.account"),
-        (entry("a", "x", "\"read\"", "") + &entry("a", "y", "\"read\"", "account = \"b\""), "has a different account"),
+        (
+            entry("a", "x", "\"read\"", "") + &entry("a", "y", "\"read\"", "account = \"b\""),
+            "line 6: token a: an earlier token with this name has a different account",
+        ),
         (short, "token a: hash: expected"),
         (
             entry("a", "x", "\"read\"", "expires = 12:00:00"),
@@ -218,6 +221,10 @@ fn an_expiring_token_and_a_skipped_entry_are_warnings_until_the_file_is_correcte
         fs::write("tokens.toml", entry("till", TRADER, "\"trade\"", "")).unwrap();
         auth.reload();
         assert_eq!(warnings::all(), [""; 0]);
+        let ending = entry("page", READER, "\"read\"", &format!("expires = {}", tokens::date_in(3)));
+        fs::write("tokens.toml", ending).unwrap();
+        auth.reload();
+        assert!(warnings::of(Topic::Token).concat().starts_with("the token page expires on"));
         fs::remove_file("tokens.toml").unwrap();
         auth.reload();
         assert!(warnings::of(Topic::File).concat().starts_with("the tokens in tokens.toml failed to load"));

@@ -63,7 +63,8 @@ fn the_first_ca_to_expire_is_announced_thirty_days_ahead_and_a_broken_one_is_ski
 
         let end = add_ca(29, "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n");
         let tls = load(&directory);
-        assert_warnings(&["ca.pem expires at", "ca.pem was loaded without 1 of its entries: invalid CA certificate"]);
+        let expires = format!("ca.pem expires at {}T", (now + Duration::days(29) + Duration::hours(1)).date());
+        assert_warnings(&[&expires, "ca.pem was loaded without 1 of its entries: invalid CA certificate"]);
         assert_eq!([Topic::Certificate, Topic::File].map(|topic| warnings::of(topic).len()), [1, 1]);
         assert_eq!(metric(&series), end);
         let end = add_ca(30, "");
@@ -84,7 +85,9 @@ fn a_certificate_that_others_reject_is_a_warning_and_any_files_may_replace_it() 
             params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         });
         let tls = load(&directory);
-        let rejected = "other processes will reject this process's certificate: the CA";
+        let rejected =
+            format!("other processes will reject this process's certificate: the CA {}", directory.file("ca.pem"));
+        let rejected = rejected.as_str();
         assert_warnings(&[rejected]);
         assert_eq!(warnings::of(Topic::Certificate), warnings::all());
         next.sign_catalog();
@@ -124,6 +127,24 @@ fn a_certificate_must_cover_the_configured_host_and_keep_its_wildcards() {
         sign("a.shop.example");
         tls.reload();
         assert_warnings(&["it is not valid for *.shop.example"]);
+    });
+}
+
+#[test]
+fn a_replica_needs_a_certificate_for_all_its_listeners_and_a_frontend_for_no_configured_host() {
+    alone(async || {
+        let directory = Directory::new();
+        let replica = "[[replica]]\nid = 1\nservice = 'a.example:1'\npeers = 'b.example:2'\nadmin = 'c.example:3'";
+        let mut config = ClusterConfig::parse(replica).unwrap();
+        config.tls = Some(directory.config());
+        for (process, expected) in [
+            (Identity::Frontend, &[][..]),
+            (Identity::Replica(1), &["it is not valid for a.example, b.example, c.example"]),
+        ] {
+            directory.sign(&process.to_string(), &[&process.dns_name()]);
+            Tls::of_server(&config, process).unwrap();
+            assert_warnings(expected);
+        }
     });
 }
 

@@ -307,3 +307,14 @@ fn output_that_cannot_be_written_turns_only_a_success_into_a_failure() {
         assert_eq!([0, 3].map(|code| output::finish(code.into())), [ExitCode::FAILURE, 3.into()]);
     });
 }
+
+#[tokio::test]
+async fn a_listener_whose_port_is_taken_is_named_with_its_address() {
+    let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = taken.local_addr().unwrap().port();
+    let config = ClusterConfig::parse(REPLICA).unwrap();
+    let error =
+        bazaar_runtime::bind(&Address::new("127.0.0.1", port), "the admin listener", &config).await.unwrap_err();
+    let expected = format!("the admin listener cannot listen on 127.0.0.1:{port}: port {port} is in use by another");
+    assert!(error.to_string().starts_with(&expected), "{error}");
+}

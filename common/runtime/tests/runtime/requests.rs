@@ -111,6 +111,7 @@ async fn a_request_gets_the_first_error_that_applies_in_the_format_that_it_accep
     ] {
         let response = send(address, line, headers).await;
         assert!(response.contains(expected), "{line} {headers}: {response}");
+        assert!(line != "GET /fail" || response.ends_with("}\n"), "an error is a whole line: {response}");
     }
 }
 

@@ -400,13 +400,20 @@ async fn errors_name_the_wrong_file() {
     let refused = |process| format!("{:#}", Tls::load(Some(&directory.config()), process).unwrap_err());
     assert!(refused(Identity::Catalog).contains("cannot read") && refused(Identity::Catalog).contains("catalog.pem"));
     directory.sign("catalog", &["frontend.bazaar.internal"]);
-    assert!(refused(Identity::Catalog).contains("is not for this process (catalog.bazaar.internal)"));
+    let [ca, file, key] = ["ca.pem", "catalog.pem", "catalog.key"].map(|name| directory.file(name));
+    assert!(refused(Identity::Catalog).contains(&format!("{file} is not for this process (catalog.bazaar.internal)")));
+    directory.sign_catalog();
+    fs::write(&key, KeyPair::generate().unwrap().serialize_pem()).unwrap();
+    assert!(
+        refused(Identity::Catalog).starts_with(&format!("the private key {key} does not match the certificate {file}"))
+    );
+    fs::write(&key, "-----BEGIN PRIVATE KEY-----\nAAAA\n-----END PRIVATE KEY-----\n").unwrap();
+    assert!(refused(Identity::Catalog).starts_with(&format!("the private key {key} is invalid")));
     directory.sign("replica-1", &["replica-1.bazaar.internal", "replica-2.bazaar.internal"]);
     assert!(refused(Identity::Replica(1)).contains("is not for this process"), "it names two processes");
     fs::write(directory.file("ca.pem"), "").unwrap();
     directory.sign_catalog();
-    assert!(refused(Identity::Catalog).contains("no certificate in"));
-    let file = directory.file("catalog.pem");
+    assert!(refused(Identity::Catalog).contains(&format!("no certificate in {ca}")));
     fs::write(&file, "").unwrap();
     assert_eq!(refused(Identity::Catalog), format!("no certificate in {file}"));
     fs::write(&file, "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n").unwrap();

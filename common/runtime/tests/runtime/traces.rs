@@ -1,6 +1,9 @@
 //! The spans that a collector gets for the requests of one server.
 
-use std::sync::Arc;
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use axum::{
     Router,
@@ -52,8 +55,9 @@ async fn requests() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Runs the test's server with a collector. Returns its spans in the order in which they ended.
-fn collected(variables: &[(&str, &str)]) -> Vec<Span> {
+/// Runs the test's server with a collector, until it exits with `exit_code`. Returns its spans in the order in which
+/// they ended.
+fn collected(variables: &[(&str, &str)], exit_code: i32) -> Vec<Span> {
     let spans = Arc::new(Mutex::new(Vec::<Span>::new()));
     let taken = Arc::clone(&spans);
     let take = move |body: Bytes| async move {
@@ -67,7 +71,7 @@ fn collected(variables: &[(&str, &str)]) -> Vec<Span> {
     let url = format!("http://{}", runtime.block_on(listen(routes)));
     let exporter = [("OTEL_EXPORTER_OTLP_ENDPOINT", url.as_str()), ("OTEL_BSP_SCHEDULE_DELAY", "10")];
     let (code, log) = run_server(&[&exporter, variables].concat());
-    assert!(code == 0 && !log.contains("cannot send traces"), "{code}: {log}");
+    assert!(code == exit_code && !log.contains("cannot send traces"), "{code}: {log}");
     std::mem::take(&mut *spans.lock())
 }
 
@@ -95,7 +99,7 @@ fn attributes(span: &Span) -> Vec<String> {
 #[test]
 fn only_clients_start_traces_and_a_span_describes_its_request() {
     define_server(async |_| requests().await);
-    let spans = collected(&[]);
+    let spans = collected(&[], 0);
     let expected = [["GET /livez", "the caller"], ["HTTP", "the caller"], ["call", "POST"], ["POST", ""]];
     assert_eq!(lineage(&spans), expected);
     let [probe, invented, call, failed] = &spans[..] else { unreachable!() };
@@ -119,7 +123,23 @@ fn only_clients_start_traces_and_a_span_describes_its_request() {
 fn the_propagators_decide_whether_a_client_continues_its_trace_but_not_whether_a_process_does() {
     define_server(async |_| requests().await);
     for (propagators, parent) in [("none", ""), ("baggage,tracecontext", "the caller")] {
-        let spans = collected(&[("OTEL_PROPAGATORS", propagators)]);
+        let spans = collected(&[("OTEL_PROPAGATORS", propagators)], 0);
         assert_eq!(lineage(&spans)[..2], [["GET /livez", "the caller"], ["HTTP", parent]]);
+    }
+}
+
+#[test]
+fn the_last_spans_are_sent_at_exit_even_if_the_server_has_failed() {
+    define_server(async |_| {
+        drop(tracing::debug_span!(target: "bazaar_test", "last"));
+        anyhow::ensure!(std::env::var("EXIT_CODE")? == "0", "it failed");
+        Ok(())
+    });
+    for code in [0, 1] {
+        let start = Instant::now();
+        // No batch is due for an hour.
+        let spans = collected(&[("OTEL_BSP_SCHEDULE_DELAY", "3600000"), ("EXIT_CODE", &code.to_string())], code);
+        // The flush gives up after two seconds, which a slow machine could need.
+        assert!(lineage(&spans) == [["last", ""]] || start.elapsed() >= Duration::from_secs(2), "{code}: {spans:?}");
     }
 }

@@ -332,7 +332,8 @@ mod tests {
         let file = |count: usize| (0..count).map(|number| entry("shop", &number.to_string(), "")).collect::<String>();
         assert_eq!(Tokens::parse(&file(TOKENS_MAX)).unwrap().0.len(), TOKENS_MAX);
         let too_many = file(TOKENS_MAX + 1);
-        assert!(Tokens::parse(&too_many).unwrap_err().to_string().starts_with("too many tokens"));
+        let expected = format!("too many tokens: {}, the limit is {TOKENS_MAX}", TOKENS_MAX + 1);
+        assert_eq!(Tokens::parse(&too_many).unwrap_err().to_string(), expected);
         let (tokens, mistakes) = Tokens::parse_entries(&too_many);
         let is_valid = |number: &usize| tokens.find(number.to_string().as_bytes()).is_some();
         assert!((0..=TOKENS_MAX).filter(is_valid).eq(0..TOKENS_MAX));
