@@ -168,3 +168,15 @@ async fn a_client_does_not_pause_after_a_success() {
     measure(&target, 1, 2 * FAILURE_PAUSE, take_turn).await;
     assert!(!has_waited.get());
 }
+
+#[tokio::test]
+async fn the_latency_of_a_turn_is_the_time_that_it_takes() {
+    let (target, _seen) = serve("200 OK", "").await;
+    let take_turn = async |_: &mut Client<'_>| {
+        sleep(Duration::from_millis(2)).await;
+        Ok(Turn::Lookup)
+    };
+    let latencies = measure(&target, 1, Duration::from_millis(5), take_turn).await.latencies;
+    // A stalled machine may take no turn.
+    assert!(latencies.count() == 0 || latencies.summary().p50_ms >= 2.0, "{:?}", latencies.summary());
+}

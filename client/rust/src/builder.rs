@@ -222,8 +222,11 @@ mod tests {
         let local = || Bazaar::builder(["http://localhost:1"]);
         let remote = || Bazaar::builder(["http://localhost:1", "http://10.0.0.1:1"]);
         for (builder, reason) in [
-            (Bazaar::builder([""; 0]), "no frontend URL"),
-            (Bazaar::builder(["localhost:8080"]), "invalid frontend URL 'localhost:8080'"),
+            (Bazaar::builder([""; 0]), "no frontend URL was given; use the form http://host:port"),
+            (
+                Bazaar::builder(["localhost:8080"]),
+                "invalid frontend URL 'localhost:8080'; use the form http://host:port",
+            ),
             (Bazaar::builder(["http://localhost/?a"]), "invalid frontend URL"),
             (Bazaar::builder(["ftp://localhost"]), "invalid frontend URL"),
             (Bazaar::builder(["http://localhost/#a"]), "invalid frontend URL"),

@@ -70,7 +70,8 @@ mod tests {
         let longest = first(vec![Ok(":"), Ok(&half), Ok(&half[1..]), Ok("\ndata: a\n\n")]).await.unwrap();
         assert_eq!(longest.data.as_deref(), Some("a"));
         let failure = first(vec![Ok("data: "), Ok(&half), Ok(&half)]).await.unwrap_err();
-        assert!(!failure.is_retryable() && failure.to_string().contains("a line has more than"), "{failure}");
+        let reason = format!("a line has more than {LINE_BYTES_MAX} bytes");
+        assert!(!failure.is_retryable() && failure.to_string().contains(&reason), "{failure}");
         assert_eq!(first(vec![Ok("data: half"), Err(Failure::Timeout)]).await.unwrap_err(), Failure::Timeout);
     }
 }

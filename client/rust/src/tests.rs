@@ -321,3 +321,40 @@ async fn a_feed_resumes_at_its_cursor_with_a_short_wait_after_each_item() {
     let expected = (0..3).flat_map(|after| [PROBE.to_owned(), format!("GET /orders/stream?after={after}")]);
     assert_eq!(frontend.lines(), Vec::from_iter(expected));
 }
+
+#[tokio::test]
+async fn each_call_has_a_request_id_of_its_own() {
+    let frontend = Frontend::start([ok(), ok()]).await;
+    let bazaar = frontend.client();
+    for _ in 0..2 {
+        bazaar.get_liveness().await.unwrap();
+    }
+    let [first, second] = &frontend.requests()[..] else { panic!("expected two requests") };
+    assert_ne!(first.headers["x-request-id"], second.headers["x-request-id"]);
+}
+
+#[tokio::test]
+async fn a_frontend_with_a_bad_certificate_is_not_retried_but_the_next_call_looks_for_another() {
+    let broken = Frontend::start([]).await;
+    let frontend = Frontend::start([ok(), ok()]).await;
+    let bazaar = client_of(&[&broken, &frontend]).retry_for(Duration::from_secs(60));
+    let expired = rustls::Error::InvalidCertificate(rustls::CertificateError::Expired);
+    let attempt = |_| std::future::ready(Err::<(), _>(Failure::Untrusted(expired.clone())));
+    let last = bazaar.call(reqwest::Method::GET, "/livez", "id", attempt).await.unwrap_err();
+    assert_eq!(last.failure.to_string(), format!("TLS handshake failed: {expired}"));
+    assert_eq!(frontend.lines(), [PROBE]);
+    bazaar.choose().await;
+    assert_eq!(frontend.lines(), [PROBE]);
+}
+
+#[tokio::test]
+async fn a_request_is_given_up_after_its_own_timeout() {
+    // It accepts no connection, so it never responds.
+    let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let bazaar = Bazaar::new(&format!("http://{}", silent.local_addr().unwrap())).unwrap().retry_for(Duration::ZERO);
+    let limit = Duration::from_millis(20);
+    let start = Instant::now();
+    let attempt = |request: reqwest::RequestBuilder| crate::http::send(request.timeout(limit));
+    let last = bazaar.call(reqwest::Method::GET, "/livez", "id", attempt).await.err().unwrap();
+    assert!(last.failure == Failure::Timeout && start.elapsed() >= limit, "{last}");
+}

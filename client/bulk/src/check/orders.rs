@@ -149,6 +149,8 @@ mod tests {
         let middle = audit_of(&[order(1, Side::Buy, 2), order(3, Side::Buy, 3)]);
         assert_eq!(failed(middle, 3), ["order numbers have no gaps"]);
         assert_eq!(failed(audit_of(&[order(1, Side::Buy, 2)]), 2), ["order numbers have no gaps"]);
+        let short = audit_of(&[order(1, Side::Buy, 2)]).rows(3);
+        assert_eq!(short[0].details, "the replicas have 3 orders, but the frontend only 1");
     }
 
     #[test]

@@ -292,6 +292,7 @@ mod tests {
     #[test]
     fn stocks_that_match_the_events_before_their_inventory_pass() {
         assert!(failed(&copies(&stock()), &events()).is_empty());
+        assert_eq!(agreement(&Vec::new(), &copies(&stock())).details, "4 copies");
         assert!(failed(&copies(&stock()), &[events(), vec![event(5, 0, 2)]].concat()).is_empty());
     }
 
@@ -391,6 +392,25 @@ mod tests {
         let unexplained = "replica 1: BoarCo: the events give 0 on hand and 0 held, but it has 94 and 0";
         assert_eq!(rebuilt(&[stock()], &[]), unexplained);
         assert_eq!(rebuilt(&[], &events()), "replica 1: BoarCo has events but no stock");
+    }
+
+    #[test]
+    fn a_wrong_volume_or_version_is_shown_beside_that_of_the_orders() {
+        let volume = "replica 1: BoarCo: the volume of all orders is 14, but trade_volume is 13";
+        assert_eq!(rebuilt(&[InventoryStock { trade_volume: 13, ..stock() }], &events()), volume);
+        let version = "replica 1: BoarCo: has orders up to version 5, but its version is 4";
+        assert_eq!(rebuilt(&[InventoryStock { version: 4, ..stock() }], &events()), version);
+    }
+
+    #[test]
+    fn an_unreadable_replica_and_missing_events_are_both_named() {
+        let mut replicas = copies(&stock()).replicas;
+        replicas[1].1 = Err("timeout".into());
+        let mut rebuilt = Rebuilt::new(&replicas);
+        rebuilt.take(&event(1, 100, 0));
+        let expected =
+            "cannot read the stocks of replica 2: timeout; the replicas have 4 events, but the frontend only 1";
+        assert_eq!(rebuilt.row().details, expected);
     }
 
     #[test]

@@ -166,3 +166,12 @@ fn columns_are_hidden_only_if_no_row_has_a_value_in_any_of_them() {
         assert_eq!(written(&mut table), expected);
     }
 }
+
+#[test]
+fn any_one_separator_or_quote_puts_a_csv_cell_in_quotes() {
+    for (sign, written) in [(",", ","), (";", ";"), ("\t", "\t"), ("\r", "\r"), ("\n", "\n"), ("\"", "\"\"")] {
+        let mut csv = Vec::new();
+        Record::write(&mut csv, |record| _ = record.text(format!("x{sign}y").as_str()));
+        assert_eq!(String::from_utf8(csv).unwrap(), format!("\"x{written}y\"\n"));
+    }
+}
