@@ -354,7 +354,7 @@ mod tests {
             let replicas = replicas(public);
             let [mut new, hung, _stale] = [3, 2, 1].map(|id| Wire::to(&replicas, id));
             hung.near.shared.pulse.lock().pinged(Instant::now());
-            for (id, term) in [(1, 4), (2, 5), (3, 6), (3, 6)] {
+            for (id, term) in [(1, 4), (2, 5), (3, 6), (3, 6), (3, 6)] {
                 report(&replicas, id, leading(id, term));
             }
             let checks = [(3, Leader, 6), (2, Silent, 5), (1, StaleLeader, 4)]
