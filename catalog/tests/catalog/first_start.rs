@@ -4,7 +4,7 @@ use bazaar_protocol::{ApiError, internal::Submitted};
 use bazaar_runtime::storage::data_dir::DataDir;
 use bazaar_shop::{Outcome, Rejection, StockName, order::Decision};
 
-use crate::support::{Cluster, eventually};
+use crate::support::{Cluster, LONG_LEASE_MS, eventually};
 
 #[tokio::test]
 async fn the_first_start_retries_after_an_error_and_a_used_key_but_not_after_a_rejection() {
@@ -34,4 +34,17 @@ async fn a_catalog_is_not_ready_before_its_initial_stocks_are_listed() {
     assert_eq!(cluster.leader.expected_cluster.lock().as_deref(), Some("c1"));
     catalog.stop().await;
     DataDir::check(directory.path(), "catalog", 4).expect("earlier releases can open the data");
+}
+
+#[tokio::test]
+async fn a_later_stocks_file_is_not_listed_even_if_the_cluster_has_only_one_other_stock() {
+    let mut cluster = Cluster::with_leases(60, LONG_LEASE_MS).await;
+    let directory = tempfile::tempdir().unwrap();
+    for name in ["First", "Later"] {
+        cluster.stocks = format!("[[stock]]\nname = \"{name}\"\nprice = 1\nquantity = 9\n");
+        let catalog = cluster.catalog(directory.path()).await;
+        catalog.until_ready().await;
+        catalog.stop().await;
+    }
+    assert_eq!(*cluster.leader.listed.lock(), [["First".parse::<StockName>().unwrap()]]);
 }

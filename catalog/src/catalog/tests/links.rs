@@ -6,7 +6,7 @@ use std::{
 };
 
 use ::metrics::{Counter, Gauge, Histogram, Key, KeyName, Metadata, Recorder, SharedString, Unit};
-use bazaar_protocol::internal::{CatalogHello, Fetch, InvalidatedStocks};
+use bazaar_protocol::internal::{CatalogHello, FETCHES_MAX, Fetch, InvalidatedStocks, REFILLS_MAX};
 use bazaar_shop::StockChange;
 use tokio::task::JoinHandle;
 
@@ -70,21 +70,27 @@ fn publish(catalog: &Arc<Catalog>, commit_time: Duration) -> JoinHandle<Publishe
     })
 }
 
-/// Keeps the gauges of one thread apart from those of the process.
+/// Keeps the gauges and counters of one thread apart from those of the process.
 #[derive(Default)]
-struct Gauges(parking_lot::Mutex<BTreeMap<String, Arc<AtomicU64>>>);
+struct Metrics(parking_lot::Mutex<BTreeMap<String, Arc<AtomicU64>>>);
 
-impl Recorder for Gauges {
+impl Metrics {
+    fn value(&self, name: &str) -> Arc<AtomicU64> {
+        Arc::clone(self.0.lock().entry(name.replace("bazaar_catalog_", "")).or_default())
+    }
+}
+
+impl Recorder for Metrics {
     fn describe_counter(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
     fn describe_gauge(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
     fn describe_histogram(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
 
-    fn register_counter(&self, _: &Key, _: &Metadata<'_>) -> Counter {
-        Counter::noop()
+    fn register_counter(&self, key: &Key, _: &Metadata<'_>) -> Counter {
+        Counter::from_arc(self.value(key.name()))
     }
 
     fn register_gauge(&self, key: &Key, _: &Metadata<'_>) -> Gauge {
-        Gauge::from_arc(Arc::clone(self.0.lock().entry(key.name().replace("bazaar_catalog_", "")).or_default()))
+        Gauge::from_arc(self.value(key.name()))
     }
 
     fn register_histogram(&self, _: &Key, _: &Metadata<'_>) -> Histogram {
@@ -94,7 +100,7 @@ impl Recorder for Gauges {
 
 /// The gauges that are not zero.
 fn gauges(catalog: &Catalog) -> String {
-    let recorder = Gauges::default();
+    let recorder = Metrics::default();
     ::metrics::with_local_recorder(&recorder, || catalog.update_gauges());
     let values = recorder.0.into_inner().into_iter().map(|(name, bits)| (name, bits.load(Ordering::Relaxed)));
     let shown = values.filter(|(_, bits)| *bits != 0).map(|(name, bits)| format!("{name} {}", f64::from_bits(bits)));
@@ -119,6 +125,51 @@ async fn an_acknowledgement_or_a_clean_exit_ends_the_wait_of_a_change() {
         assert!(reply.exposed == 11 && !waited.is_zero(), "{reply:?} after {waited:?}");
         assert_eq!(catalog.frontends.lock().commit_time, LEASES.ttl(), "no frontend may take longer than a lease");
     }
+}
+
+/// The frontend does not know that its link is closed, and may still serve its cache.
+#[tokio::test]
+async fn a_frontend_whose_message_is_too_long_keeps_its_lease_and_is_listed_as_lost() {
+    let name = stock(1).name;
+    for message in [
+        FrontendToCatalog::Fetch(vec![Fetch { name, for_cache: false }; FETCHES_MAX + 1]),
+        FrontendToCatalog::Acknowledge { refill: vec![name; REFILLS_MAX + 1] },
+    ] {
+        let catalog = catalog(LEASES);
+        let mut frontend = Frontend::of(&catalog).await;
+        assert!(frontend.renew(true).await.is_some() && frontend.caches().await);
+        frontend.0.send(&message, None);
+        assert_eq!(receive(&mut frontend.0).await, None);
+        assert_eq!(gauges(&catalog), "applied_index 10, exposed_index 10, frontends 1, serving 1, stocks 1");
+        let problems = Vec::from_iter(catalog.frontends().into_iter().map(|frontend| frontend.link.problem));
+        assert_eq!(problems, [Some("not connected to the catalog".into())]);
+    }
+}
+
+#[tokio::test]
+async fn a_stored_change_is_counted_once_and_a_lookup_that_waits_for_it_is_no_refusal() {
+    // This runtime runs all of its tasks on this thread.
+    let recorder = Metrics::default();
+    let _recording = ::metrics::set_default_local_recorder(&recorder);
+    let catalog = catalog(LEASES);
+    let (_leader, to_leader) = link(CatalogHello { incarnation: 1 }).await;
+    let mut frontend = Frontend::of(&catalog).await;
+    let entry = LogPosition { term: 1, index: 11 };
+    let serving = async |frontend: &mut Frontend| {
+        frontend.0.send(&FrontendToCatalog::Fetch(vec![Fetch { name: stock(1).name, for_cache: false }]), None);
+        let Some(CatalogToFrontend::Fetched(readings)) = receive(&mut frontend.0).await else { panic!("no stocks") };
+        readings[0].serving
+    };
+    catalog.announce(Announcement { entry, stocks: vec![stock(1).name] }, to_leader.sender());
+    assert_eq!(serving(&mut frontend).await, Serving::Awaits(entry));
+    for _ in 0..2 {
+        publish(&catalog, Duration::ZERO).await.unwrap();
+    }
+    assert!(matches!(receive(&mut frontend.0).await, Some(CatalogToFrontend::Awaited(_))));
+    assert_eq!(serving(&mut frontend).await, Serving::Yes);
+    let counts =
+        ["applied_items_total", "refused_lookups_total"].map(|name| recorder.value(name).load(Ordering::Relaxed));
+    assert_eq!(counts, [1, 0]);
 }
 
 #[tokio::test]
@@ -277,6 +328,7 @@ async fn only_what_changes_the_copy_is_stored_and_nothing_after_the_close() {
             "the silence is no frontend's fault"
         );
         assert_eq!(catalog.read().record(stock(1).name), Some(&stock(20)));
+        assert_eq!(catalog.read().record_count(), 1);
     }
     for (previous, through) in [(19, 21), (20, 20), (20, 22), (23, 24)] {
         catalog
