@@ -77,7 +77,7 @@ fn a_playground_needs_a_long_token_and_is_off_if_other_machines_can_reach_it() {
     fs::write(&file, TOKEN).unwrap();
     assert_check(&directory, flags, 0, "public 127.0.0.1:8080\n");
     fs::write(&file, &TOKEN[1..]).unwrap();
-    assert_check(&directory, flags, 1, "is shorter than 32 characters");
+    assert_check(&directory, flags, 1, "/playground-token is shorter than 32 characters");
     // A playground that is off does not read its token.
     assert_check(&directory, &format!("{flags} --public 0.0.0.0:8080 --insecure"), 0, "public 0.0.0.0:8080\n");
 }

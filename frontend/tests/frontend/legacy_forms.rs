@@ -145,7 +145,7 @@ async fn a_trade_as_a_form() {
         ("", "missing field `name`"),
         ("name=GameStart", "missing field `quantity`"),
         ("name=GameStart&quantity=0&order_type=buy", BAD_QUANTITY),
-        ("name=a&quantity=1&order_type=take", "trade type must be 'buy' or 'sell'"),
+        ("name=a&quantity=1&order_type=take", "trade type must be 'buy' or 'sell', got \"take\""),
     ] {
         form(&bazaar, body).await.assert_invalid(reason);
     }

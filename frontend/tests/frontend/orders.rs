@@ -139,6 +139,9 @@ async fn a_scanned_page_keeps_its_limit_and_has_a_cursor_only_if_orders_may_foll
         let found = Vec::from_iter(page["data"].as_array().unwrap().iter().map(|it| it["number"].as_u64().unwrap()));
         assert_eq!((&found[..], page["next_after"].as_u64()), (numbers, next), "{query}");
     }
+    let newest = bazaar.get("/orders?order=desc&limit=2").await.json();
+    let found = Vec::from_iter(newest["data"].as_array().unwrap().iter().map(|it| it["number"].as_u64().unwrap()));
+    assert_eq!((found, newest["next_before"].as_u64()), (vec![5, 4], Some(4)));
 }
 
 #[tokio::test]

@@ -127,8 +127,10 @@ struct Case {
 }
 
 fn reads() -> Vec<Case> {
-    let cases: [(&[Need], u16, &[&str]); 7] = [
+    let cases: [(&[Need], u16, &[&str]); 9] = [
         (&[], 200, &["/livez", "/readyz", "/openapi.json", "/docs", "/docs/", "/", "/ui", "/ui/page.js"]),
+        (&[], 200, &["/ui/page.css", "/ui/api.js", "/ui/dom.js", "/ui/market.js"]),
+        (&[], 200, &["/ui/entry.js", "/ui/playground.js", "/ui/replay.js"]),
         (&[Lookup], 200, &["/stocks", "/stocks/GameStart", "/stocks?stock_name=GameStart", "/lookup?stock=GameStart"]),
         (&[Read], 200, &["/orders", "/events", "/baskets", "/leader", "/token"]),
         (&[Read], 200, &["/orders/stream", "/events/stream", "/ui/events"]),

@@ -178,7 +178,8 @@ async fn a_number_after_the_last_order_resets_the_stream() {
     trade(&bazaar, 2).await;
     for id in ["3", "18446744073709551615"] {
         for mut follower in [reopen(&bazaar, id).await, Follower::open(&bazaar, &format!("?after={id}")).await] {
-            follower.expect_reset(&format!("order {id} does not exist in this cluster")).await;
+            let reason = format!("order {id} does not exist in this cluster, whose last order is 2");
+            follower.expect_reset(&format!("{reason}; all of its orders follow")).await;
             assert_eq!(follower.numbers(2).await, [1, 2]);
         }
     }
