@@ -122,6 +122,14 @@ mod tests {
     }
 
     #[test]
+    fn no_trade_is_acknowledged_before_the_new_leader_is_ready() {
+        let mut failover = newest(&[]).incident.failover.unwrap();
+        failover.steps.retain(|step| !matches!(step.action, Action::RouteFound { .. }));
+        add_steps(&ObservedOutage { gap: Some((1_029.5, 1_039.0)), ..outage() }, &mut failover);
+        assert_eq!(failover.time_of(|action| *action == Action::TradeAcknowledged), Some(1_048.0));
+    }
+
+    #[test]
     fn no_trade_is_acknowledged_before_the_election_even_if_nothing_later_is_recorded() {
         let mut failover = newest(&[]).incident.failover.unwrap();
         failover.steps.clear();

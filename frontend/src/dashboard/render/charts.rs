@@ -92,6 +92,15 @@ mod tests {
         assert_eq!(points(&samples, |sample| sample.trades, 50.0), "118.7,40.0 119.7,20.0 120.0,0.0");
         assert_eq!(points(&[], |sample| sample.trades, 10.0), "");
         assert_eq!([0.0, 10.0, 11.0, 201.0, 864.0].map(axis_top), [10.0, 10.0, 20.0, 500.0, 1_000.0]);
+        let html = chart("Trades", &samples, |sample| sample.trades).into_string();
+        assert!(html.contains(">50/s<") && html.contains(" 119.7,20.0 120.0,0.0\""), "{html}");
+    }
+
+    #[test]
+    fn a_row_has_the_median_and_then_the_99th_percentile_or_a_dash() {
+        let html =
+            durations("Trades", &RequestStats { per_second: 9.0, p50_ms: Some(1.5), p99_ms: None }).into_string();
+        assert!(html.ends_with(">1.5 ms</td><td class=\"number\">–</td></tr>"), "{html}");
     }
 
     #[test]

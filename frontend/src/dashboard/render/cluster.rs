@@ -164,7 +164,10 @@ mod tests {
     };
 
     use super::*;
-    use crate::dashboard::fixtures;
+    use crate::dashboard::{
+        fixtures,
+        render::ring::{self, Ring},
+    };
 
     #[test]
     fn the_banner_has_the_style_of_the_clusters_state() {
@@ -186,6 +189,27 @@ mod tests {
         assert!(html.contains("class=\"node down\" data-node=\"1\""));
         assert_eq!((html.matches("link trades").count(), html.matches("link heartbeats").count()), (1, 1));
         assert!(!html.contains("button"));
+    }
+
+    #[test]
+    fn trades_go_to_the_replica_that_the_frontend_uses_and_stocks_come_from_the_leader() {
+        let html = diagram(&View { route: Some(2), ..fixtures::view() }, &|_| &[]).into_string();
+        let ring = Ring::new(3);
+        for (class, (points, _)) in [("trades", ring.trades(1)), ("stocks", ring.stocks(2))] {
+            assert!(html.contains(&format!("link {class}\"><path d=\"{}\"", ring::path(&points))), "{class}: {html}");
+        }
+    }
+
+    #[test]
+    fn a_replica_gets_the_buttons_of_its_own_process() {
+        let mut view = fixtures::view();
+        view.condition.next_steps = vec![NextStep::Resume(Process::Replica(2))];
+        let verbs: Verbs<'_> = &|name| if name == "replica-2" { &[Verb::Kill, Verb::Resume] } else { &[] };
+        let html = diagram(&view, verbs).into_string();
+        assert!(html.contains("data-key=\"node-2\" data-verbs=\"kill resume\""), "{html}");
+        assert_eq!(html.matches("data-verbs").count(), 1);
+        let html = next_step(&view, verbs).into_string();
+        assert!(html.contains("data-process=\"2\"") && html.contains(">resume replica 2</button>"), "{html}");
     }
 
     #[test]

@@ -239,6 +239,7 @@ mod tests {
         assert_eq!(html.matches("tabindex=\"-1\"").count(), 3 * 20);
         assert!(html.contains("aria-label=\"entry 40, term 7, committed\""), "{html}");
         assert!(html.contains("href=\"/ui/log/3/40\""));
+        assert!(html.contains("/3/40\" class=\"cell t1 committed\" tabindex=\"0\""), "{html}");
     }
 
     #[test]
@@ -257,6 +258,7 @@ mod tests {
             EntryView { index: 5, term: 7, committed: true, kind: "trades".into(), time: None, version: None, items };
         let html = entry_page(3, 5, Ok(&entry)).into_string();
         assert!(html.contains("buy 20 &lt;b&gt;") && !html.contains("buy 21") && html.contains("and 3 more"), "{html}");
+        assert!(html.contains("<h3>Entry 5 of replica 3</h3>"), "{html}");
         let failed = entry_page(3, 5, Err(&"timeout".to_owned())).into_string();
         assert!(failed.contains("timeout"));
     }

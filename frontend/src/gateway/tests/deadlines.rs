@@ -49,6 +49,7 @@ fn the_outcome_stays_unknown_when_a_retry_certainly_fails() {
     harness.run_to(TRADE_DEADLINE_MS);
     let error = harness.error_of(id);
     assert_eq!((error.kind, error.outcome), (ErrorKind::OutcomeUnknown, Some(CommitStatus::Unknown)));
+    assert_eq!(error.message, "outcome unknown: 0 of 3 replicas reachable; retry with the same idempotency key");
 }
 
 /// A leader that is out of space knows only the keys that it has applied, and a lost call may still commit.

@@ -1,6 +1,10 @@
-use bazaar_protocol::status::{
-    events::{EventDetails, RaftEvent, Refusal},
-    incidents::SHOWN_MAX,
+use bazaar_protocol::{
+    LogPosition,
+    status::{
+        events::{EventDetails, RaftEvent, Refusal},
+        incidents::SHOWN_MAX,
+        raft_view::RecordedLog,
+    },
 };
 
 use super::*;
@@ -12,6 +16,11 @@ fn observed(outages: &[ObservedOutage]) -> Vec<ObservedIncident> {
 
 fn shown(incidents: Vec<ObservedIncident>) -> String {
     list(&View { incidents, ..fixtures::view() }).into_string()
+}
+
+/// Each text in `html` that follows `start`, up to the next `end`.
+fn all_between<'a>(html: &'a str, start: &str, end: char) -> Vec<&'a str> {
+    html.split(start).skip(1).map(|rest| rest.split(end).next().unwrap()).collect()
 }
 
 #[test]
@@ -40,6 +49,52 @@ fn a_long_list_of_incidents_says_where_the_others_are() {
         let html = list(&view).into_string();
         assert_eq!(html.matches("class=\"failover\"").count(), SHOWN_MAX);
         assert_eq!(html.contains("bazaar status --history"), has_note);
+    }
+}
+
+/// The page's script matches entries by their keys when it updates the list.
+#[test]
+fn entries_that_differ_in_their_kind_their_replica_or_their_time_have_different_keys() {
+    use IncidentKind::{Crash, Return};
+    let entry = |(kind, replica, at)| {
+        let mut incident = observed(&[]).remove(0).incident;
+        incident.kind = kind;
+        incident.replicas = [replica].into();
+        incident.at = at;
+        ObservedIncident { incident, outage: None }
+    };
+    let entries = [(Crash, 1, 50), (Return, 1, 50), (Crash, 2, 50), (Crash, 1, 60)];
+    let html = shown(entries.map(entry).into());
+    let keys = BTreeSet::from_iter(all_between(&html, "class=\"failover\" data-key=\"", '"'));
+    assert_eq!(keys.len(), entries.len(), "{keys:?}");
+}
+
+#[test]
+fn a_replay_has_a_node_and_a_log_for_each_replica_even_if_it_took_no_part() {
+    let replicas = [1, 2, 3, 7].map(fixtures::replica).into();
+    let html = list(&View { replicas, incidents: observed(&[]), ..fixtures::view() }).into_string();
+    let frame = html.split("<li class=").nth(1).unwrap();
+    assert_eq!(all_between(frame, "data-node=\"", '"'), ["frontend", "1", "2", "3", "7", "catalog"]);
+    assert_eq!(all_between(frame, "data-replica=\"", '"'), ["1", "2", "3", "7"]);
+}
+
+#[test]
+fn every_step_shows_the_entries_around_the_first_new_one_and_the_newest_ones() {
+    let step = |replica, action, last| {
+        let starts = [(7, 0), (8, 20)].into_iter().filter(|(_, index)| *index <= last);
+        let terms = starts.map(|(term, index)| LogPosition { term, index }).collect();
+        Step { at: 50.0, replica, action, log: Some(RecordedLog { last: Some(last), terms, ..RecordedLog::default() }) }
+    };
+    let steps = vec![step(2, Action::Elected { term: 8 }, 20), step(2, Action::Ready, 60)];
+    let followers = [1, 2].into();
+    let failover = Failover { old_leader: 3, old_term: 7, leader: 2, term: 8, elected: 50.0, followers, steps };
+    let steps = vec![step(1, Action::Restarted, 19), step(1, caught_up_without_entries(), 60)];
+    let catch_up = CatchUp { replica: 1, old_term: 7, term: 8, steps };
+    let expected = Vec::from_iter((16..26).chain(51..=60).map(|index| index.to_string()));
+    let election = failover_timeline(&failover, None, None, &[1, 2, 3], &History::default());
+    let comeback = catch_up_timeline(&catch_up, &[1, 2, 3], &History::default()).unwrap();
+    for frame in election.frames.into_iter().chain(comeback.frames) {
+        assert_eq!(all_between(&frame.into_string(), "scope=\"col\"><span>", '<'), expected);
     }
 }
 
@@ -170,6 +225,8 @@ fn a_catch_up_says_how_it_was_done_and_shows_a_cut_only_until_it_heals() {
         let frames = Vec::from_iter(timeline.frames.into_iter().map(Markup::into_string));
         assert_eq!(frames.iter().filter(|frame| frame.contains("link cut")).count(), cut_frames);
         assert_eq!(frames[0].contains(">cut off<"), cut_frames > 0);
+        let classes = Vec::from_iter(frames.iter().map(|frame| frame.split('"').nth(1).unwrap()));
+        assert_eq!(classes, ["fault", "plain", "milestone"]);
         assert!(frames[1].contains(reasons[0]) && frames[2].contains(reasons[1]), "{frames:?}");
         let last = &frames[2];
         let arrow = if entries > 0 { ">log entries<" } else { ">AppendEntries<" };
@@ -288,6 +345,16 @@ fn the_old_leader_is_forgotten_once_a_step_proves_that_it_is_gone() {
     assert_pictures(&[(51, 1, QuorumLost, "?, follower 7 alone, follower 7, leader 7")]);
     assert_pictures(&[
         (10, 3, Transferred { to: 2, reason: String::new() }, "?, follower 7, follower 7, leader 7, 3>2 Transfer"),
+        (20, 2, Noticed { leader: 3, exited: false }, "?, follower 7, follower 7, leader 7"),
         (30, 2, Stood { term: 8 }, "?, follower 7, candidate 8, leader 7"),
+    ]);
+}
+
+#[test]
+fn an_acknowledged_trade_shows_which_replica_the_frontend_uses() {
+    assert_pictures(&[
+        (50, 2, Action::Elected { term: 8 }, "?, follower 7, leader 8, leader 7"),
+        (51, 2, caught_up_without_entries(), "?, follower 7, leader 8, leader 7"),
+        (52, 2, Action::TradeAcknowledged, "uses replica 2, follower 7, leader 8, leader 7"),
     ]);
 }
