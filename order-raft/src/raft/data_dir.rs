@@ -204,5 +204,6 @@ mod tests {
         }
         let error = free_copy_directory(data.path()).unwrap_err().to_string();
         assert!(error.starts_with("it has already been repaired 3 times; check the disk"), "{error}");
+        assert!(error.contains(&format!("directories from {} to allow", data.path().display())), "{error}");
     }
 }

@@ -166,6 +166,7 @@ mod tests {
         let follower = ReplicaStatus { role: Role::Follower, leader: Some(3), ..leader(now) };
         let refused = follower.admit(600, now).unwrap_err();
         assert_eq!((refused.kind, refused.leader), (ErrorKind::NotLeader, Some(3)));
+        assert_eq!(refused.message, "this replica is not the leader; replica 3 leads term 4");
     }
 
     #[test]
@@ -190,6 +191,7 @@ mod tests {
             (ServerState::Follower, Role::Follower, 4, 4, false, Some(id)),
             (ServerState::Candidate, Role::Candidate, 3, 3, false, None),
             (ServerState::Learner, Role::Learner, 4, 4, false, Some(id)),
+            (ServerState::Shutdown, Role::Learner, 4, 4, false, Some(id)),
         ] {
             let [committed, applied, snapshot] =
                 [log_id(committed_term, 8), log_id(applied_term, 7), log_id(2, 5)].map(Some);

@@ -129,12 +129,17 @@ impl Starting {
 
     /// Waits until the listeners say what the repair is waiting for.
     async fn obstacle(&self) -> String {
+        self.explanation().await.1
+    }
+
+    /// Like [`Self::obstacle`], preceded by the fault that needs the repair.
+    async fn explanation(&self) -> (String, String) {
         let caller = Caller::new();
         loop {
             if let Err(CallError::Api(error)) = caller.get_json::<()>(&self.url("/admin/raft"), WAIT_MAX).await
-                && let Some((_fault, obstacle)) = error.message.split_once("; ")
+                && let Some((fault, obstacle)) = error.message.split_once("; ")
             {
-                return obstacle.to_owned();
+                return (fault.to_owned(), obstacle.to_owned());
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
@@ -294,7 +299,9 @@ async fn a_replica_that_waits_says_why_in_its_health_and_its_gauges() {
         let values = || ["bazaar_order_corrupt", "bazaar_order_diverged"].map(|name| gauges.get(name));
         let checking = async {
             if fault.kind == FaultKind::Diverged {
-                assert!(replica.obstacle().await.contains("because it may have orders that the others lack"));
+                let (reason, obstacle) = replica.explanation().await;
+                let keep = format!("keep {}, because it may have orders that the others lack", replica.data.display());
+                assert!(reason == "why" && obstacle.starts_with(&keep), "{reason}; {obstacle}");
             }
             let health = replica.health().await;
             assert!(health.problems[0].problem.starts_with(&format!("replica 1 {problem}")), "{health:?}");
@@ -397,6 +404,8 @@ async fn a_new_replica_names_the_expected_cluster_and_joins_only_once_that_is_du
             let refused = dialer.dial(ClientHello { wants_status: false }, Some(&"lost".parse().unwrap())).await;
             assert!(refused.is_err_and(|error| error.to_string().contains("has not joined a cluster")));
         }
+        let Health { id, role, .. } = replica.health().await;
+        assert_eq!((id, role), (1, Role::Joining));
         let url = replica.url("/admin/join");
         let request = json!({"cluster_id": "ours"});
         let invite = async || Caller::new().post_json::<JoinReply>(&url, &request, WAIT_MAX).await;
@@ -405,8 +414,10 @@ async fn a_new_replica_names_the_expected_cluster_and_joins_only_once_that_is_du
             json!({"id": 1, "incarnation": identity.incarnation, "service": "s:1", "peers": "p:1", "admin": "a:1"});
         let step = json!({"step": "prepare", "cluster_id": "ours", "members": [member]});
         let prepared = Caller::new().post_json::<()>(&replica.url("/admin/bootstrap"), &step, WAIT_MAX).await;
-        assert!(matches!(&prepared, Err(CallError::Api(error)) if error.kind == ErrorKind::Internal), "{prepared:?}");
-        assert!(matches!(invite().await, Err(CallError::Api(error)) if error.kind == ErrorKind::Internal));
+        for result in [prepared, invite().await.map(drop)] {
+            let Err(CallError::Api(error)) = result else { panic!("{result:?}") };
+            assert!(error.kind == ErrorKind::Internal && error.message.contains(data.to_str().unwrap()), "{error:?}");
+        }
         fs::create_dir(&data).unwrap();
         assert_eq!(invite().await.unwrap(), JoinReply { id: 1, incarnation: identity.incarnation });
     };

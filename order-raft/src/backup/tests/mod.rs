@@ -195,6 +195,21 @@ fn a_replica_switches_only_with_consent_and_with_its_own_upload() {
     }
 }
 
+#[test]
+fn a_refused_switch_names_the_flag_the_id_or_the_address_that_the_operator_must_change() {
+    let upload = Upload { backup: "b".into(), incarnation: 11 };
+    for (cluster, planned, expected) in [
+        (Some("old"), "restored-2", "it has the data of cluster old; to set that aside, add: --discard-orders old"),
+        (None, "new", "invalid id for a restored cluster: \"new\""),
+        (None, "restored-2", "its Raft address is elsewhere:1; use the same configuration as the replica"),
+    ] {
+        let cluster_id = cluster.map(|id| id.parse().unwrap());
+        let view = RestoreView { id: 1, cluster_id, upload: Some(upload.clone()), switched: None };
+        let request = SwitchRequest { plan: Some(plan(planned, &upload)), discard_orders: None };
+        assert_eq!(switch::check(&view, "elsewhere:1", &request).unwrap_err().message, expected);
+    }
+}
+
 #[tokio::test]
 async fn a_switched_replica_has_the_backups_state_and_an_empty_log_after_it() {
     let backup = Backup::take();
@@ -237,7 +252,13 @@ fn an_interrupted_switch_continues_and_keeps_every_old_file() {
         backup.begin_switch(Some("old"));
         drop(DataDir::open(&aside, DATA_KIND, DATA_FORMAT).unwrap());
         fs::create_dir(root.join(obstacle)).unwrap();
-        switch::finish(&root, 1).unwrap_err();
+        let blocked = root.join(obstacle);
+        let expected = if blocked.starts_with(&aside) {
+            format!("cannot rename {} to {}", root.join("state").display(), blocked.display())
+        } else {
+            format!("cannot write {}", blocked.display())
+        };
+        assert_eq!(switch::finish(&root, 1).unwrap_err().to_string(), expected);
         fs::remove_dir(root.join(obstacle)).unwrap();
         switch::finish(&root, 1).unwrap();
         assert!(old.iter().all(|name| fs::read_to_string(aside.join(name)).unwrap() == *name), "{obstacle}");
@@ -300,15 +321,25 @@ fn a_corrupt_forged_too_new_or_too_large_backup_is_refused_and_leaves_nothing_be
     let intact = || backup.manifest.clone();
     let huge = |name: &str| SnapshotFile { name: name.into(), bytes: u64::MAX, crc32: 0 };
     let small = SnapshotFile { bytes: 1, ..huge("a") };
+    let digest = &backup.manifest.digest;
+    let differs = |orders: u64, stated: &str| {
+        format!("it has 30 orders with digest {digest}, but its manifest says {orders} orders with digest {stated}")
+    };
+    let no_digest = Digest::default().to_string();
+    let formats = format!("its data format is {}, but this version needs format {DATA_FORMAT}", DATA_FORMAT + 1);
+    let versions = format!("it has cluster version {}, but its manifest says 0", backup.manifest.cluster_version);
     for (bytes, reason) in [
         (whole[..whole.len() - 1].to_vec(), "truncated"),
         (flipped, "corrupt"),
-        (with(Manifest { orders: ORDERS + 1, ..intact() }), "it has 30 orders"),
-        (with(Manifest { digest: Digest::default().to_string(), ..intact() }), "it has 30 orders"),
-        (with(Manifest { index: ORDERS, ..intact() }), "it ends at log index 31"),
+        (with(Manifest { orders: ORDERS + 1, ..intact() }), &differs(ORDERS + 1, digest)),
+        (with(Manifest { digest: no_digest.clone(), ..intact() }), &differs(ORDERS, &no_digest)),
+        (
+            with(Manifest { index: ORDERS, ..intact() }),
+            "it ends at log index 31, term 7, but its manifest says index 30",
+        ),
         (with(Manifest { term: TERM + 1, ..intact() }), "but its manifest says index 31, term 8"),
-        (with(Manifest { data_format: DATA_FORMAT + 1, ..intact() }), "its data format is"),
-        (with(Manifest { cluster_version: 0, ..intact() }), "but its manifest says 0"),
+        (with(Manifest { data_format: DATA_FORMAT + 1, ..intact() }), &formats),
+        (with(Manifest { cluster_version: 0, ..intact() }), &versions),
         (with(Manifest { files: Vec::new(), ..intact() }), "cannot read"),
         (with(Manifest { files: vec![huge("a"), huge("b")], ..intact() }), "not enough free space"),
         (with(Manifest { files: vec![small, huge("b")], ..intact() }), "not enough free space"),

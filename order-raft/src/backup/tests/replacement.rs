@@ -76,7 +76,8 @@ async fn a_state_is_fetched_from_a_healthy_replica_and_kept_while_it_is_new_enou
     assert!(error.contains("(replica 2: ") && names_in(&data).is_empty(), "{error}");
 
     fs::write(data.join("replacement"), "").unwrap();
-    assert!(fetch(&data, &[&own, &sick], 0).await.unwrap_err().starts_with("cannot delete"));
+    let expected = format!("cannot delete {}", data.join("replacement").display());
+    assert_eq!(fetch(&data, &[&own, &sick], 0).await, Err(expected));
     fs::remove_file(data.join("replacement")).unwrap();
 
     fetch(&data, &replicas, 0).await.unwrap();

@@ -127,3 +127,16 @@ fn a_switch_that_keeps_failing_stops_counting_the_old_orders_and_needs_its_uploa
     let state = StateDb::open_read_only(&root.join("state/generation-1")).unwrap().load().unwrap();
     assert_eq!(state.last_basket, LAST_BASKET + 1, "no basket id is used twice");
 }
+
+#[test]
+fn each_replacement_keeps_the_old_files_in_a_directory_of_its_own() {
+    let data = tempfile::tempdir().unwrap();
+    let contents = ["first", "second"];
+    let directories = contents.map(|content| {
+        fs::write(data.path().join("events.jsonl"), content).unwrap();
+        switch::begin(data.path(), Some("old".parse().unwrap()), None).unwrap();
+        switch::finish(data.path(), 1).unwrap();
+        PathBuf::from(switch::last(data.path()).unwrap().set_aside.unwrap().directory)
+    });
+    assert_eq!(directories.map(|directory| fs::read_to_string(directory.join("events.jsonl")).unwrap()), contents);
+}

@@ -228,7 +228,7 @@ impl MarkFile {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::log_store::test_entries::log_id;
+    use crate::raft::log_store::{LogStore, test_entries::log_id};
 
     fn mark(term: u64, last_term: u64, index: u64) -> SyncMark {
         SyncMark { term, last: Some(log_id(last_term, index)) }
@@ -300,7 +300,8 @@ mod tests {
         ] {
             fs::write(directory.path().join(SYNC_MARK_FILE), bytes).unwrap();
             let fault = Fault::from(SyncMark::read(&directory.path().join("raft")).unwrap_err());
-            assert!(fault.kind == kind && fault.message.ends_with(reason), "{fault:?}");
+            let reason = format!("{} {reason}", directory.path().join(SYNC_MARK_FILE).display());
+            assert!(fault.kind == kind && fault.message.ends_with(&reason), "{fault:?}");
         }
     }
 
@@ -323,6 +324,19 @@ mod tests {
             *file.shared.sync_times.lock() = millis.map(Duration::from_millis);
             assert_eq!(file.sync_time(), Duration::from_millis(3));
         }
+    }
+
+    #[test]
+    fn a_log_reports_the_latency_and_the_age_of_the_last_sync_of_its_mark() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut log = LogStore::open(&directory.path().join("raft"), |fault| panic!("{fault}")).unwrap();
+        let age = Duration::from_secs(5);
+        // No thread syncs this file, so its times stay as they are.
+        let shared = Arc::new(mark_file(tempfile::tempfile().unwrap(), SyncMark::default(), Instant::now() - age));
+        *shared.sync_times.lock() = [Duration::from_millis(3); 2];
+        log.mark_file = Arc::new(SyncMarkFile { shared, _keeps_syncing: mpsc::channel().0 });
+        assert_eq!(log.sync_time(), Duration::from_millis(3));
+        assert!(log.unsynced_for() >= age);
     }
 
     /// Runs the background thread until it has begun a round. `synced` is the mark that it has synced last.

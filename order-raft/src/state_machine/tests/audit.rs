@@ -26,8 +26,8 @@ fn ann() -> AccountId {
 }
 
 /// Basket 1 bought 3 A and 2 B as orders 1 and 2, basket 2 holds the same, and order 3 returned 1 A. Returns the
-/// problems after `spoil`.
-fn problems(spoil: impl FnOnce(&StateDb)) -> Vec<String> {
+/// findings after `spoil`.
+fn findings(spoil: impl FnOnce(&StateDb)) -> Vec<Finding> {
     let (_directory, state) = open();
     apply(&state, 1, &listed());
     let basket = |text, hold_seconds| {
@@ -55,7 +55,11 @@ fn problems(spoil: impl FnOnce(&StateDb)) -> Vec<String> {
         |(invariant, checked): (&str, u64)| Finding { invariant: invariant.into(), checked, problems: Vec::new() };
     assert_eq!(verify(&db).unwrap(), intact.map(finding));
     spoil(&db);
-    verify(&db).unwrap().into_iter().flat_map(|finding| finding.problems).collect()
+    verify(&db).unwrap()
+}
+
+fn problems(spoil: impl FnOnce(&StateDb)) -> Vec<String> {
+    findings(spoil).into_iter().flat_map(|finding| finding.problems).collect()
 }
 
 fn change<T: Serialize + DeserializeOwned>(db: &StateDb, key: &[u8], edit: impl FnOnce(&mut T)) {
@@ -126,4 +130,29 @@ fn the_audit_names_some_of_many_wrong_rows_and_no_others() {
     let all: Vec<_> = wrong.map(|stock| format!("account ann, stock S{stock}: quantity is 1, expected 0")).collect();
     assert!((SEARCHED_BUCKETS_MAX..all.len()).contains(&found.len()), "{found:?}");
     assert!(found.iter().all(|problem| all.contains(problem)), "{found:?}");
+}
+
+#[test]
+fn the_audit_lists_each_problem_under_the_invariant_that_it_violates() {
+    let found = findings(|db| {
+        change_order(db, 2, |order| order.basket = None);
+        change(db, &numbered(BASKET, 2), |held: &mut Basket| held.state = BasketState::Expired);
+        change_order(db, 3, |order| order.price = Cents::new(1).unwrap());
+        change(db, &numbered(RETURNED, 1), |returned: &mut u64| *returned = 5);
+    });
+    let expected = [
+        vec!["order 2 does not match basket 1"],
+        vec![
+            "basket 2 does not match the list of open holds",
+            "A: 3 are held, but its open holds add up to 0",
+            "B: 2 are held, but its open holds add up to 0",
+        ],
+        vec![
+            "order 3 does not match the buy that it returns",
+            "order 1: 5 count as returned, expected 1",
+            "order 1: 5 of 3 units were returned",
+        ],
+        vec!["account ann, stock A: held is 3, expected 0", "account ann, stock B: held is 2, expected 0"],
+    ];
+    assert_eq!(Vec::from_iter(found.into_iter().map(|finding| finding.problems)), expected);
 }

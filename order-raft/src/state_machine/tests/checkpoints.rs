@@ -58,6 +58,17 @@ fn leftovers_neither_block_a_checkpoint_nor_count_as_one_and_an_unchanged_one_ke
     assert_eq!((being_sent.metadata().unwrap().nlink(), draft.exists()), (1, false));
 }
 
+#[test]
+fn the_age_of_the_snapshot_is_that_of_the_newest_checkpoint() {
+    let (_directory, state) = open();
+    assert_eq!(state.snapshot_age(), None);
+    let [_, newest] = [1, 2].map(|index| checkpoint_at(&state, index));
+    let age = Duration::from_secs(3_600);
+    fs::File::open(newest.join("CURRENT")).unwrap().set_modified(std::time::SystemTime::now() - age).unwrap();
+    // A file system may round the time.
+    assert!((age / 2..2 * age).contains(&state.snapshot_age().unwrap()));
+}
+
 /// A snapshot from the leader can overtake a checkpoint that is being built.
 #[test]
 fn an_older_checkpoint_does_not_become_the_newest() {
@@ -77,7 +88,8 @@ fn a_lost_checkpoint_is_replaced_only_if_it_is_the_newest_and_the_state_is_intac
     apply(&state, 3, &listed());
     let lose = |path: &Path| {
         fs::remove_dir_all(path).unwrap();
-        assert!(state.check_checkpoint(path).unwrap_err().message.ends_with("was deleted"));
+        let expected = Fault::corrupt(format!("the checkpoint {} was deleted", path.display()));
+        assert_eq!(state.check_checkpoint(path), Err(expected));
         stored_checkpoints(directory.path())
     };
     assert_eq!(lose(&old), std::slice::from_ref(&new));
@@ -93,7 +105,14 @@ fn a_checkpoint_of_a_newer_release_is_not_replaced_and_prevents_a_start() {
     let checkpoint = checkpoint_at(&state, 1);
     NEWER_RELEASES[0](&checkpoint);
     let fault = state.check_checkpoint(&checkpoint).unwrap_err();
-    assert!(fault.is_incompatible() && fault.message.contains("cannot be verified"), "{fault}");
+    let why =
+        format!("the checkpoint {} cannot be verified: the column family 'later' is unknown", checkpoint.display());
+    assert_eq!(fault, Fault::new(FaultKind::Incompatible, why));
+    let opening = StateDb::open(&checkpoint, Faults::new(None)).unwrap_err().to_string();
+    assert!(opening.starts_with(&format!("cannot open the state database {}: ", checkpoint.display())), "{opening}");
+    for error in [StateDb::position_in(&checkpoint).unwrap_err(), StateDb::open_read_only(&checkpoint).unwrap_err()] {
+        assert_eq!(error.to_string(), format!("cannot read the checkpoint {}", checkpoint.display()));
+    }
     assert!(Fault::within(&StateDb::open(&checkpoint, Faults::new(None)).unwrap_err()).unwrap().is_incompatible());
     drop(state);
     assert!(Fault::within(&ReplicatedState::open(directory.path()).unwrap_err()).unwrap().is_incompatible());

@@ -109,3 +109,17 @@ fn the_events_of_an_account_are_found_without_the_index_too() {
     let found = feed::find(&shop.state.flush_db().unwrap(), &shop.state.index, &find, far_ahead).unwrap();
     assert_eq!(numbers(&found), [3, 5, 6, 8, 9, 11]);
 }
+
+/// A reader that follows the feed would never learn that it has missed an event.
+#[test]
+fn a_page_fails_instead_of_leaving_out_an_event_that_cannot_be_read() {
+    let last_order = 6_u64.to_be_bytes().to_vec();
+    for (family, key) in [(families::ORDERS, last_order), (families::ROWS, rows::numbered(rows::EVENT, 6).to_vec())] {
+        let shop = shop_with_eleven_events();
+        let db = shop.state.flush_db().unwrap();
+        db.db().put_cf(db.family(family), key, b"\xff").unwrap();
+        let fault = shop.state.read(&all().into()).unwrap_err();
+        let place = format!("cannot use the state database {} ({family})", db.path.display());
+        assert!(fault.is_incompatible() && fault.message.starts_with(&place), "{fault}");
+    }
+}

@@ -233,6 +233,7 @@ fn a_removed_stock_is_not_found_also_after_a_restart_and_continues_its_versions(
     assert_eq!(stocks.iter().map(|stock| stock.name).collect::<Vec<_>>(), [name("A")]);
     let record = |state: &ReplicatedState| state.inventory().unwrap().stocks[1];
     assert_eq!(record(&state).on_hand, 0);
+    assert_eq!(state.stock_count(), 2, "a removed stock still counts towards the limit");
     let price = Cents::new(1).unwrap();
     let list = ListingChange::list(price, 7);
     let listed = apply(&state, 6, &change("list", list));
@@ -371,4 +372,7 @@ fn the_state_of_a_newer_cluster_version_is_refused_but_not_taken_for_corrupt() {
     let error = ReplicatedState::open(directory.path()).unwrap_err();
     let fault = crate::raft::fault::Fault::within(&error);
     assert!(fault.as_ref().is_some_and(|fault| fault.is_incompatible()), "{fault:?}");
+    let versions =
+        format!("it has cluster version {}, but this binary supports {}", version::NEWEST + 1, version::NEWEST);
+    assert!(format!("{error:#}").contains(&versions), "{error:#}");
 }

@@ -123,8 +123,12 @@ fn only_saved_orders_count_as_being_in_files_and_the_index_is_no_part_of_a_dump(
     // The key of this stock is as long as that of an order.
     shop.run(listing("ZZZZZZZZ", 1).into()).unwrap();
     shop.trade(Buy, 1).unwrap();
-    assert_eq!((shop.state.orders_in_files().unwrap(), shop.state.current_db().file_bytes().unwrap()), (0, 0));
+    assert_eq!((shop.state.orders_in_files().unwrap(), shop.state.file_bytes().unwrap()), (0, 0));
     shop.state.save().unwrap();
+    let saved = shop.state.current_db();
+    saved.db().wait_for_compact(&Default::default()).unwrap();
+    let bytes: usize = saved.db().live_files().unwrap().iter().map(|file| file.size).sum();
+    assert_eq!(shop.state.file_bytes().unwrap(), bytes as u64);
     shop.trade(Buy, 1).unwrap();
     let db = shop.state.flush_db().unwrap();
     assert_eq!(shop.state.orders_in_files().unwrap(), 1);
@@ -147,5 +151,17 @@ fn the_index_does_not_confuse_an_account_with_one_whose_name_is_longer() {
     for (account, number) in [(ann(), 1), (bazaar_shop::filter::AccountFilter::NoAccount, 3)] {
         let find = FindOrders { name: None, account, after: 0, before: u64::MAX, newest_first: false, limit: 9 };
         assert!(query(&shop.state, find).0.unwrap().orders.iter().map(|order| order.number).eq([number]));
+    }
+}
+
+#[test]
+fn a_later_step_of_the_index_keeps_what_the_earlier_ones_have_listed() {
+    let shop = Shop::new();
+    for count in 1..=3 {
+        shop.trade(Buy, 1).unwrap();
+        let account = "ann".parse().ok().into();
+        let find = FindOrders { name: None, account, after: 0, before: u64::MAX, newest_first: true, limit: 9 };
+        let orders = query(&shop.state, find).0.unwrap().orders;
+        assert_eq!(Vec::from_iter(orders.iter().map(|order| order.number)), Vec::from_iter((1..=count).rev()));
     }
 }

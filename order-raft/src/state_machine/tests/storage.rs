@@ -46,6 +46,8 @@ async fn a_failed_snapshot_is_retried_until_it_succeeds() {
         assert!(!building.is_finished());
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
+    let problem = state.snapshot_problem().unwrap();
+    assert!(problem.contains(obstacle.to_str().unwrap()), "{problem}");
     std::fs::remove_file(&obstacle).unwrap();
     assert_eq!(building.await.unwrap(), Some(log_id(1)));
     assert_eq!(state.snapshot_problem(), None);
@@ -137,11 +139,12 @@ fn nothing_can_be_read_after_a_failed_apply() {
 
 #[tokio::test]
 async fn a_failed_flush_is_a_fault_at_the_next_write() {
-    let (_directory, state) = open();
+    let (directory, state) = open();
     apply(&state, 1, &listed());
     std::fs::remove_dir_all(state.generations.current().unwrap()).unwrap();
     let error = state.generations.make_checkpoint(&state.flush_db().unwrap()).unwrap_err();
-    assert!(format!("{error:#}").contains("cannot create the checkpoint"), "{error:#}");
+    let expected = format!("cannot create the checkpoint {}", directory.path().join("snapshots/draft").display());
+    assert!(format!("{error:#}").contains(&expected), "{error:#}");
     apply(&state, 2, &Command::new(vec![trade("k", "A", Side::Buy, 1)]));
     let fault = state.flush_db().unwrap_err();
     assert!(fault.message.contains("cannot use the state database") && fault.message.contains("(write)"), "{fault}");
@@ -371,7 +374,11 @@ fn a_snapshot_does_not_replace_orders_that_it_lacks() {
     leader.flush_db().unwrap().checkpoint(&snapshot).unwrap();
     let error = observer.install(&snapshot, Some(log_id(3))).unwrap_err();
     let fault = Fault::within(&error).unwrap();
-    assert_fault(&fault, FaultKind::Diverged, "its orders differ from the majority's");
+    assert_fault(
+        &fault,
+        FaultKind::Diverged,
+        "its orders differ from the majority's (in the leader's snapshot); it has 1 order",
+    );
     assert_eq!((observer.fault(), observer.summary()), (Some(fault), before.clone()));
     // The check comes before the switch, so a restart finds the old state too.
     observer.save().unwrap();

@@ -80,7 +80,9 @@ fn a_directory_may_have_lost_its_marker_but_must_not_have_another_format() {
     assert_eq!(corruption(), None);
 
     fs::write(data.join("raft/CURRENT"), "nonsense").unwrap();
-    assert!(corruption().unwrap().starts_with("cannot open the Raft log"));
+    assert!(
+        corruption().unwrap().starts_with(&format!("cannot open the Raft log in {}: ", data.join("raft").display()))
+    );
     fs::remove_dir_all(data.join(LOG_DIRECTORY)).unwrap();
     disks.refuses(&[&data], "is not a data directory");
     fs::remove_file(data.join("synced")).unwrap();

@@ -48,7 +48,8 @@ fn a_state_that_does_not_match_its_digest_is_neither_used_nor_a_contradiction() 
     let spoiled = disks.purged(1, &early.buys(1, 1), 4);
     spoil_digest(&spoiled);
     let recovered = disks.recovers(&[&spoiled, &disks.purged(2, &early, 3)], &early);
-    assert!(recovered.skipped[0].ends_with("do not match their digest"), "{recovered:?}");
+    let state = spoiled.join("state/generation-1");
+    assert_eq!(recovered.skipped[0], format!("the orders in {} do not match their digest", state.display()));
     assert_eq!(disks.recover(&[&spoiled, &disks.purged(3, &early.buys(1, 2), 5)]).unwrap().orders, 4);
 }
 

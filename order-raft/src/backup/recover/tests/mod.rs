@@ -177,10 +177,12 @@ fn one_survivor_gives_its_whole_log_and_stays_untouched() {
     let recovered = disks.recovers(&[&survivor], &log);
     assert_eq!((recovered.complete, recovered.unread_voters), (false, [1, 3].into()));
     assert_eq!((recovered.committed_orders, recovered.orders, recovered.lost_through), (3, 8, None));
-    let error = recover(slice::from_ref(&survivor), &survivor.join("new"), false).unwrap_err().to_string();
-    assert!(error.ends_with("is inside a directory to recover from; choose another file"), "{error}");
-    let error = recover(slice::from_ref(&survivor), &disks.path("new"), false).unwrap_err().to_string();
-    assert!(error.ends_with("already exists; choose another file"), "{error}");
+    for (backup, why) in
+        [(survivor.join("new"), "is inside a directory to recover from"), (disks.path("new"), "already exists")]
+    {
+        let error = recover(slice::from_ref(&survivor), &backup, false).unwrap_err().to_string();
+        assert_eq!(error, format!("{} {why}; choose another file", backup.display()));
+    }
     assert!(files(&survivor) == before);
     assert_eq!(recovered.skipped, [""; 0]);
     let directory = survivor.display().to_string();
@@ -261,12 +263,15 @@ fn running_replicas_other_clusters_and_different_orders_are_refused() {
     let disks = Disks::new();
     let log = Log::new().buys(1, 2);
     let one = disks.purged(1, &log, 3);
-    disks.refuses(&[&one, &disks.write("other", RaftId::initial(2), &log, None)], "to cluster other");
+    let other = disks.write("other", RaftId::initial(2), &log, None);
+    let clusters = format!("{} belongs to cluster old, but {} to cluster other", one.display(), other.display());
+    disks.refuses(&[&one, &other], &clusters);
     let different = disks.purged(2, &Log::new().buys(2, 2), 3);
     disks.refuses(&[&one, &different], "hold different orders");
     // Without their checkpoints, there is only one pair of states to compare.
     [&one, &different].iter().for_each(|data| fs::remove_dir_all(data.join("snapshots")).unwrap());
-    disks.refuses(&[&one, &different], "hold different orders");
+    let [newer, older] = [&different, &one].map(|data| data.join("state/generation-1"));
+    disks.refuses(&[&one, &different], &format!("{} and {} hold different orders", newer.display(), older.display()));
     disks.refuses(&[&one, &disks.path("typo")], "not found");
     let _running = DataDir::open(&one, DATA_KIND, DATA_FORMAT).unwrap();
     disks.refuses(&[&disks.replica(2, &log), &one], "in use by another process");

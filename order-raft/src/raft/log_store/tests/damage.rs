@@ -104,3 +104,17 @@ fn a_seal_changes_only_a_header_of_zeros_in_whichever_block_it_is() {
         assert!(fs::read(&file).unwrap() == content(sealed), "{header:?}");
     }
 }
+
+#[test]
+fn a_log_that_cannot_be_listed_or_opened_is_named_in_the_error() {
+    let directory = TempDir::new().unwrap();
+    let file = directory.path().join("CURRENT");
+    fs::write(&file, "nonsense").unwrap();
+    let broken = path(&directory);
+    fs::create_dir(&broken).unwrap();
+    fs::copy(&file, broken.join("CURRENT")).unwrap();
+    for log in [file, broken] {
+        let error = LogStore::open(&log, |_| {}).unwrap_err().to_string();
+        assert!(error.starts_with(&format!("cannot open the Raft log in {}: ", log.display())), "{error}");
+    }
+}

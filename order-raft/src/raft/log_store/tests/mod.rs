@@ -238,6 +238,7 @@ async fn reading_a_corrupt_file_is_fatal_and_the_error_says_what_to_do() {
     let (mut log, fatal) = open_collecting_errors(&directory);
     let error = log.try_get_log_entries(0..200).await.unwrap_err().to_string();
     assert!(error.contains("Corruption") && fatal.lock()[0].is_untrusted(), "{error}");
+    assert!(error.starts_with(&format!("cannot read the Raft log in {}: ", path(&directory).display())), "{error}");
     assert_eq!(fatal.lock().len(), 1);
     assert_eq!(log.append([blank(1, 200)], IOFlushed::noop()).await.unwrap_err().to_string(), error);
 }
@@ -306,7 +307,8 @@ async fn nothing_is_acknowledged_after_a_failed_sync() {
         log.save_committed(None).await,
     ] {
         let error = result.unwrap_err().to_string();
-        assert!(error.contains("cannot sync the Raft log") && error.contains("no space left on device"), "{error}");
+        let expected = format!("cannot sync the Raft log in {}: no space left on device", path(&directory).display());
+        assert!(error.contains(&expected), "{error}");
     }
     assert_eq!(SyncMark::read(&path(&directory)).unwrap(), Some(SyncMark::default()));
     assert_eq!(calls.load(Ordering::SeqCst), 1);
