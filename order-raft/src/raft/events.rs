@@ -354,11 +354,14 @@ mod tests {
         events.opened -= Duration::from_secs(5);
         let log = || RecordedLog { last: Some(7), ..RecordedLog::default() };
         events.record_logs(log);
+        let now_unix_ms = || UNIX_EPOCH.elapsed().unwrap().as_millis();
+        let started = now_unix_ms();
         events.note(1, EventDetails::Elected);
         events.note(2, EventDetails::Stopping);
         assert_eq!(Vec::from_iter(events.all().into_iter().map(|event| event.log)), [Some(log()), None]);
         let RaftEvent { unix_ms, uptime_ms, .. } = events.all()[0];
         assert!((5_000..=events.opened.elapsed().as_millis()).contains(&uptime_ms.unwrap().into()), "{uptime_ms:?}");
+        assert!((started..=now_unix_ms()).contains(&unix_ms.into()), "{unix_ms}");
         assert_eq!(events.brief()[0].unix_ms, unix_ms);
 
         let fits = "word ".repeat(12) + "é";

@@ -118,15 +118,27 @@ fn the_audit_finds_a_return_that_is_repriced_uncounted_or_too_large() {
     assert_eq!(too_large[0], "order 1: 4 of 3 units were returned");
 }
 
+/// Gives `ann` a unit of each of these stocks, without an order.
+fn invent_positions(db: &StateDb, stocks: impl Iterator<Item = usize>) {
+    for stock in stocks {
+        let key = rows::position(&ann(), &name(&format!("S{stock}")));
+        db.db().put_cf(db.family(ROWS), key, codec::encode(&AccountPosition { quantity: 1, held: 0 })).unwrap();
+    }
+}
+
+#[test]
+fn many_problems_of_one_invariant_do_not_hide_that_of_another() {
+    let found = findings(|db| {
+        invent_positions(db, 1..=50 * SEARCHED_BUCKETS_MAX);
+        db.db().delete_cf(db.family(ROWS), numbered(HOLD, 2)).unwrap();
+    });
+    assert_eq!(found[1].problems, ["basket 2 does not match the list of open holds"]);
+}
+
 #[test]
 fn the_audit_names_some_of_many_wrong_rows_and_no_others() {
     let wrong = 1..=5 * SEARCHED_BUCKETS_MAX;
-    let found = problems(|db| {
-        for stock in wrong.clone() {
-            let key = rows::position(&ann(), &name(&format!("S{stock}")));
-            db.db().put_cf(db.family(ROWS), key, codec::encode(&AccountPosition { quantity: 1, held: 0 })).unwrap();
-        }
-    });
+    let found = problems(|db| invent_positions(db, wrong.clone()));
     let all: Vec<_> = wrong.map(|stock| format!("account ann, stock S{stock}: quantity is 1, expected 0")).collect();
     assert!((SEARCHED_BUCKETS_MAX..all.len()).contains(&found.len()), "{found:?}");
     assert!(found.iter().all(|problem| all.contains(problem)), "{found:?}");
