@@ -114,7 +114,7 @@ fn the_events_of_an_account_are_found_without_the_index_too() {
 #[test]
 fn a_page_fails_instead_of_leaving_out_an_event_that_cannot_be_read() {
     let last_order = 6_u64.to_be_bytes().to_vec();
-    for (family, key) in [(families::ORDERS, last_order), (families::ROWS, rows::numbered(rows::EVENT, 6).to_vec())] {
+    for (family, key) in [(families::ORDERS, last_order), (families::ROWS, rows::numbered(rows::EVENT, 6))] {
         let shop = shop_with_eleven_events();
         let db = shop.state.flush_db().unwrap();
         db.db().put_cf(db.family(family), key, b"\xff").unwrap();
