@@ -314,6 +314,12 @@ fn states_that_are_corrupt_in_different_places_give_all_orders_together() {
             data
         });
         assert!(disks.recovers(&replicas.each_ref(), &log).complete);
+        if ends[0] == ends[1] {
+            // Without their checkpoints, each of two states has only the other one to fill its gaps.
+            let pair = [&replicas[0], &replicas[2]];
+            pair.iter().for_each(|data| fs::remove_dir_all(data.join("snapshots")).unwrap());
+            assert_eq!(disks.recover(&pair).unwrap().orders, 1_000, "one for each listed unit");
+        }
     }
 }
 
