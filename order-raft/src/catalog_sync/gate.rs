@@ -223,4 +223,18 @@ mod tests {
         assert_eq!([4, 5, 6].map(|term| gate.has_outlasted_predecessors(term)), [false, true, false]);
         assert_eq!(after(|gate| gate.set_term(None)), (true, 2));
     }
+
+    #[test]
+    fn the_wait_for_earlier_leases_starts_with_the_term_and_ends_at_the_reported_time() {
+        let gate = gate();
+        let wait = HOUR * 11 / 10;
+        let before = gate.clock.now();
+        gate.set_term(Some(6));
+        let end = gate.next_change().unwrap();
+        assert!((before.plus(wait)..=gate.clock.now().plus(wait)).contains(&end), "{end:?}");
+        gate.exposed(2);
+        assert_eq!((gate.catalog_exposed(), gate.released()), (2, 2));
+        gate.earlier_leases_end(6, gate.clock.now());
+        assert_eq!((gate.catalog_exposed(), gate.released(), gate.next_change()), (2, APPLIED, None));
+    }
 }

@@ -302,7 +302,7 @@ mod tests {
     #[tokio::test]
     async fn a_gap_in_the_lease_requests_is_remembered_for_two_leases() {
         let ttl = Duration::from_millis(4);
-        let [(silent, _), (punctual, _)] = [ttl, HOUR].map(with_ttl);
+        let [(silent, _links), (punctual, _)] = [ttl, HOUR].map(with_ttl);
         tokio::time::sleep(ttl).await;
         let before = silent.clock.now();
         silent.tick();
@@ -310,6 +310,11 @@ mod tests {
         let until = silent.known.lock().interrupted_until;
         assert!((before.plus(2 * ttl)..=silent.clock.now().plus(2 * ttl)).contains(&until));
         assert_eq!(problem(punctual.status_as_follower()), (None, false));
+
+        let _open = connect(&silent, 1).unwrap();
+        assert_eq!(problem(silent.status()), (Some("lease renewals are not arriving".into()), true));
+        silent.known.lock().interrupted_until = silent.clock.now();
+        assert_eq!(problem(silent.status_as_follower()), (None, false), "the gap is forgotten");
     }
 
     #[test]
@@ -346,5 +351,23 @@ mod tests {
         assert_eq!(suspended, [true, true, false]);
         assert!(restarted.0.admits() && unleased.0.admits());
         assert!(!leased.0.admits() || suspended_at.elapsed() >= 3 * ttl, "the suspension has ended early");
+    }
+
+    #[test]
+    fn silence_counts_from_the_start_or_the_last_request_and_a_lease_from_its_grant() {
+        let clock = Clock::start();
+        let leases = LeaseConfig::default();
+        let started = clock.now();
+        let (holder, _links) = CatalogHolder::new(leases, clock);
+        let silent_at = |time| holder.known.lock().budget.silent_for(time);
+        assert_eq!(silent_at(started), Duration::ZERO);
+        let asked = clock.now();
+        assert!(holder.admits());
+        assert_eq!(silent_at(asked), Duration::ZERO);
+
+        holder.granted(HOUR);
+        let end = holder.known.lock().leases_end;
+        let with_margin = HOUR * 11 / 10;
+        assert!((asked.plus(with_margin)..=clock.now().plus(with_margin)).contains(&end), "{end:?}");
     }
 }

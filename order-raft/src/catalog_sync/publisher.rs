@@ -252,6 +252,23 @@ mod tests {
     }
 
     #[test]
+    fn the_catalog_has_caught_up_with_all_that_was_applied_at_the_call_or_after_an_inventory_by_now() {
+        let now = MonotonicTime::ZERO;
+        for (gets_inventory, exposed, is_caught_up) in
+            [(false, 8, false), (false, 9, true), (true, 11, false), (true, 12, true)]
+        {
+            let mut publisher = leading(9);
+            publisher.step(reply(1), now);
+            if gets_inventory {
+                publisher.step(PublisherEvent::Missing, now);
+            }
+            publisher.step(PublisherEvent::Applied(12), now);
+            publisher.step(reply(exposed), now);
+            assert_eq!(publisher.is_caught_up(), is_caught_up, "at {exposed}, by inventory: {gets_inventory}");
+        }
+    }
+
+    #[test]
     fn the_inventory_is_sent_if_the_catalog_asks_for_it() {
         let mut publisher = leading(3);
         let reply = PublishReply { needs_inventory: true, ..at_index(2) };

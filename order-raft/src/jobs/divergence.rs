@@ -151,7 +151,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        node::tests::{Cluster, buy, scenes::run_until},
+        node::tests::{Cluster, buy, in_time, scenes::run_until},
         raft::{log_store::test_entries::log_id, types::Member},
     };
 
@@ -235,5 +235,33 @@ mod tests {
         cluster.write(vec![buy(1)]).await;
         assert!(differs(after(1)).await, "the kept summary lacks the order");
         assert!(!differs(earlier).await);
+    }
+
+    #[tokio::test]
+    async fn a_replica_stops_once_a_majority_contradicts_it_and_names_those_voters() {
+        for (followers, names) in [(2, "1, 2"), (3, "1, 2, 3")] {
+            let cluster = Cluster::start(followers).await;
+            let Summary { totals, .. } = cluster.state.summary();
+            cluster.write(Vec::from_iter((0..5).map(buy))).await;
+            let without_orders = Summary { totals, ..cluster.state.summary() };
+            let check = check_of(&cluster);
+            let differing = || check.comparisons.lock().values().filter(|it| it.has_other_orders).count() as u64;
+            for count in 1..=followers {
+                assert_eq!(cluster.state.fault(), None, "before {count} of {followers} followers differ");
+                // A round skips a voter whose link is silent.
+                in_time(async {
+                    while differing() < count {
+                        cluster.wait_for_statuses().await;
+                        for id in (1..=count).map(RaftId::initial) {
+                            check.comparisons.lock().entry(id).or_default().uncompared = Some(without_orders.clone());
+                        }
+                        check.compare_with_voters().await;
+                    }
+                })
+                .await;
+            }
+            let message = format!("its orders differ from the majority's (replicas {names}); it has 5 orders");
+            assert_eq!(cluster.state.fault(), Some(Fault::new(FaultKind::Diverged, message)));
+        }
     }
 }

@@ -93,8 +93,46 @@ mod tests {
     use super::*;
     use crate::{
         network::Promises,
-        node::tests::{Cluster, wait_until},
+        node::tests::{Cluster, WAIT_MAX, wait_until},
+        raft::types::RaftId,
     };
+
+    /// Checks that a lease which is granted now ends at `end`, and returns its floor.
+    fn assert_lease_ends(node: &Node, acknowledged_until: MonotonicTime, end: MonotonicTime) -> u64 {
+        let clock = node.view.peers.clock;
+        let before = clock.now();
+        let LeaseGrant { duration, floor } = grant(node, acknowledged_until).unwrap();
+        assert!((end.since(clock.now())..=end.since(before)).contains(&duration), "{duration:?} until {end:?}");
+        floor
+    }
+
+    #[tokio::test]
+    async fn a_lease_and_the_wait_for_earlier_ones_end_with_the_promises_of_the_quorum() {
+        let cluster = Cluster::start(1).await;
+        let Node { view, gate, .. } = &*cluster.node;
+        let clock = view.peers.clock;
+        let term = gate.term().unwrap();
+        let leases = cluster.config.leases;
+        let follower = RaftId::initial(1);
+        let fraction = |divisor| LeaseConfig { ttl_ms: leases.ttl_ms / divisor, ..leases };
+        *cluster.measurements_of(0).promises.lock() = Promises::new(fraction(4), MonotonicTime::ZERO);
+        assert!(view.responds_within(WAIT_MAX, follower).await);
+
+        // No other task runs from here on.
+        let ack = view.peers.get(follower).state().acknowledged(term).unwrap();
+        let own_end = MonotonicTime::ZERO.plus(leases.granted(leases.ttl() / 2));
+        for (divisor, end) in [(2, own_end), (8, clock.at(ack.received).plus(ack.earlier_leases))] {
+            *view.peers.promises.lock() = Promises::new(fraction(divisor), MonotonicTime::ZERO);
+            shorten_wait(view, gate, &view.membership(), term);
+            assert_eq!(gate.next_change(), Some(end), "the leader has promised 1/{divisor} of the TTL");
+        }
+
+        assert_lease_ends(&cluster.node, MonotonicTime::ZERO, MonotonicTime::ZERO.plus(leases.ttl()));
+        let floor = assert_lease_ends(&cluster.node, clock.now(), clock.at(ack.lease_end));
+        assert_eq!(floor, cluster.state.applied_index());
+        let promised = view.peers.promises.lock().remaining_before(term + 1, MonotonicTime::ZERO);
+        assert!(promised >= clock.at(ack.lease_end).since_origin(), "the leader has promised only {promised:?}");
+    }
 
     #[tokio::test]
     async fn a_lease_is_shortened_once_no_earlier_ones_are_left_but_covers_renewals_and_round_trips() {

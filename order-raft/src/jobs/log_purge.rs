@@ -268,6 +268,8 @@ mod tests {
         keeping(3).purge_log(&with_lag).await;
         wait_until("a follower that refuses snapshots is left behind", || purged() == Some(last - 3)).await;
         view.peers.refusals.end(&RaftId::initial(1));
+        keeping(2).purge_log(&RaftMetrics { purged: log.bounds().purged, ..report }).await;
+        wait_until("even a single entry is purged", || purged() == Some(last - 2)).await;
 
         // A compaction waits for a follower that is catching up. A forced purge spares only a snapshot transfer.
         let purger = keeping(0);

@@ -196,9 +196,37 @@ mod tests {
 
     use super::*;
     use crate::{
-        node::tests::{CLUSTER, Cluster, in_time, scenes::run_until, wait_until},
+        node::tests::{CLUSTER, Cluster, LEADER, in_time, scenes::run_until, wait_until},
         replica::Replica,
+        state_machine::tests::open_for_tasks,
     };
+
+    /// A view whose configuration has another replica, with this admin API.
+    async fn with_other_replica(cluster: &Cluster, routes: Router) -> Arc<ClusterView> {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let admin = listener.local_addr().unwrap().to_string().parse().unwrap();
+        tokio::spawn(serve(listener, routes, HttpLimits::default(), CancellationToken::new()));
+        cluster.view_with(|config| {
+            config.replicas.push(ReplicaConfig { id: LEADER + 1, admin, ..config.replicas[0].clone() })
+        })
+    }
+
+    #[tokio::test]
+    async fn a_repaired_replica_asks_to_replace_its_own_number_unless_it_is_a_voter() {
+        let cluster = Cluster::start(0).await;
+        let (sender, mut requests) = mpsc::unbounded_channel();
+        let refuse = move |Json(request): Json<RejoinRequest>| {
+            sender.send(request).unwrap();
+            std::future::ready(ApiFailure::invalid("not now"))
+        };
+        let view = with_other_replica(&cluster, Router::new().route("/admin/rejoin", post(refuse))).await;
+        in_time(rejoin(Arc::clone(&view), Arc::clone(&cluster.state), Caller::new())).await;
+        assert!(requests.is_empty());
+
+        let (_, empty) = open_for_tasks();
+        run_until(rejoin(view, empty, Caller::new()), "the replica asks", || !requests.is_empty()).await;
+        assert_eq!(requests.try_recv(), Ok(RejoinRequest::Replace(LEADER)));
+    }
 
     #[tokio::test]
     async fn a_corrupt_replica_counts_on_no_voter_that_lags_is_full_or_leaves_too() {
@@ -258,12 +286,8 @@ mod tests {
             std::future::ready(ApiFailure::invalid("no state"))
         };
         let routes = Router::new().route("/health", get(async || "{}")).route(replacement::STATE_PATH, post(refuse));
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let admin = listener.local_addr().unwrap().to_string().parse().unwrap();
-        tokio::spawn(serve(listener, routes, HttpLimits::default(), CancellationToken::new()));
-        let view = cluster
-            .view_with(|config| config.replicas.push(ReplicaConfig { id: 1, admin, ..config.replicas[0].clone() }));
-        let trigger = RepairTrigger { view, ..cluster.replica.repair_trigger() };
+        let trigger =
+            RepairTrigger { view: with_other_replica(&cluster, routes).await, ..cluster.replica.repair_trigger() };
 
         // An attempt fails without asking if the other replica responds late.
         let request = in_time(async {

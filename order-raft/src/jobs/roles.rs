@@ -116,3 +116,36 @@ async fn role_changed(
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use futures::poll;
+
+    use super::*;
+    use crate::node::tests::{Cluster, in_time};
+
+    #[tokio::test]
+    async fn the_voters_at_the_start_are_no_change_and_the_job_fails_with_the_reason_why_raft_has_stopped() {
+        let cluster = Cluster::start(2).await;
+        let replica = &cluster.replica;
+        let directory = tempfile::tempdir().unwrap();
+        let events = Arc::new(Events::open(directory.path()));
+        let watcher = RoleWatcher {
+            node: replica.node.clone(),
+            reporter: replica.reporter.clone(),
+            gate: replica.gate.clone(),
+            condition: replica.condition.clone(),
+            events: events.clone(),
+        };
+        let mut watching = pin!(watcher.run(CancellationToken::new()));
+        assert!(poll!(watching.as_mut()).is_pending());
+        assert_eq!(events.all(), []);
+
+        in_time(replica.view.raft.shutdown()).await.unwrap();
+        let error = in_time(watching).await.unwrap_err();
+        let reason = replica.view.raft_metrics().running_state.unwrap_err();
+        assert_eq!(error.to_string(), format!("Raft failed: {reason}"));
+    }
+}

@@ -282,6 +282,7 @@ mod tests {
             ("the entry is new", 3, |seen, second| seen.awaits_commit = second > 8, None),
             ("entries are committed", 3, |seen, second| seen.committed = Some(second as u64), None),
             ("a follower catches up", 3, |seen, second| voter(seen, 2).matched = Some(second as u64), None),
+            ("the other one catches up", 3, |seen, second| voter(seen, 3).matched = Some(second as u64), None),
             (
                 "it keeps falling back to the same entry",
                 3,

@@ -417,10 +417,15 @@ mod tests {
                 problem: None,
             }
         });
-        assert_eq!(view.members(), Members { leader: Some(LEADER), members: members.into() });
         let id = RaftId::initial(1);
         let report = view.raft_metrics();
         let last = report.last_log_index.unwrap();
+        // The age of an entry does not count against a member that has it.
+        view.followers.lock().sample(last, Instant::now() - 2 * STALL_MAX);
+        assert_eq!(view.why_stalled(&report, id), None);
+        let voters = members.each_ref().map(|it| ServiceAddress { id: it.id, service: it.service.clone() });
+        assert_eq!(view.voters(), voters);
+        assert_eq!(view.members(), Members { leader: Some(LEADER), members: members.into() });
         assert_eq!(lag_entries(&RaftMetrics { last_log_index: Some(last + 7), ..report.clone() }, id), Some(7));
 
         let peer = view.peers.get(id);
@@ -429,6 +434,7 @@ mod tests {
             micros.is_some() && micros == peer.round_trip().map(|time| time.as_micros())
         };
         wait_until("the round trip is shown in milliseconds", has_round_trip).await;
+        wait_until("each other member has one", || view.round_trips_ms().into_keys().eq([1, 2])).await;
 
         *view.peers.quorum_round_trip.lock() = Some(Duration::from_millis(7));
         *view.peers.quorum_sync_time.lock() = Duration::from_millis(100);

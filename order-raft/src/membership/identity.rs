@@ -235,6 +235,19 @@ mod tests {
     }
 
     #[test]
+    fn an_identity_that_cannot_be_parsed_is_corruption_that_names_the_file_and_the_reason() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("identity.json");
+        fs::write(&file, "{}").unwrap();
+        let reason = serde_json::from_str::<Identity>("{}").unwrap_err();
+        let fault = Fault::within(&Identity::establish(directory.path(), 2).unwrap_err()).unwrap();
+        assert_eq!(
+            (fault.kind, fault.message),
+            (FaultKind::Corrupt, format!("{} is corrupt: {reason}", file.display()))
+        );
+    }
+
+    #[test]
     fn an_implausible_start_count_is_an_error() {
         let directory = tempfile::tempdir().unwrap();
         let mut last = member(directory.path());
@@ -277,7 +290,11 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         member(directory.path());
         let replica = Identity::establish(directory.path(), 3).unwrap_err().to_string();
-        assert!(replica.contains("replica 2, not of replica 3"), "{replica}");
+        let data = directory.path().display();
+        assert_eq!(
+            replica,
+            format!("{data} is the data directory of replica 2, not of replica 3; check --id and --data")
+        );
         Identity::establish(directory.path(), 2).expect("the mistake has changed nothing");
     }
 
