@@ -202,10 +202,11 @@ async fn the_catalog_submits_no_trade_even_among_listings() {
 async fn only_a_frontend_reads_over_its_link() {
     let cluster = Cluster::start(0).await;
     cluster.release(u64::MAX);
-    for (who, expected) in [(Identity::Frontend, None), (Identity::Catalog, Some(ErrorKind::Forbidden))] {
+    let forbidden = ApiError::new(ErrorKind::Forbidden, format!("{} may not read over this link", Identity::Catalog));
+    for (who, expected) in [(Identity::Frontend, None), (Identity::Catalog, Some(forbidden))] {
         let link = link(&cluster, who).await;
         let reply = in_time(link.call(|caller| ToReplica::Read(vec![OrderByNumber(1).into()], caller), None)).await;
-        assert_eq!(reply.unwrap().err().map(|refusal| ApiError::from(refusal).kind), expected, "{who}");
+        assert_eq!(reply.unwrap().err().map(ApiError::from), expected, "{who}");
     }
 }
 
@@ -222,7 +223,9 @@ async fn a_batch_is_refused_if_any_trade_requires_a_version_without_naming_the_c
         let result = caller.post_json::<Value>(&url, &json!({"orders": orders}), WAIT_MAX).await;
         let Err(CallError::Api(error)) = result else { panic!("{orders}: {result:?}") };
         assert_eq!(error.kind, ErrorKind::WrongCluster);
-        assert!(error.message.contains("the required version does not specify cluster"), "{error}");
+        let text =
+            format!("the required version does not specify cluster {CLUSTER}; send the same trade to a frontend");
+        assert_eq!(error.message, text);
     }
     assert_eq!(cluster.state.totals().orders, 0);
     let named = caller.post(&url).header(headers::CLUSTER_ID, CLUSTER).json(&json!({"orders": [versioned, plain]}));
@@ -250,11 +253,12 @@ async fn requests_and_versions_of_another_cluster_are_refused_and_say_nothing_ab
     let batch = post(json!({"orders": [{"key": "k", "name": "A", "type": "buy", "quantity": 1}]}));
     let read = |path| caller.get(url(&cluster, path));
     let unknown = json!("unknown");
+    let both = format!("this replica belongs to cluster {CLUSTER}, but the request is for cluster old");
     for (request, outcome) in
         [(one(), &unknown), (batch, &unknown), (read("/orders"), &Value::Null), (read("/orders/1"), &Value::Null)]
     {
         let request = request.header(headers::CLUSTER_ID, "old");
-        assert_eq!(&refused(request, ErrorKind::WrongCluster, "the request is for cluster old").await, outcome);
+        assert_eq!(&refused(request, ErrorKind::WrongCluster, &both).await, outcome);
     }
     for tag in ["\"1\"", "\"1@old\""] {
         let request = one().header("if-match", tag);
@@ -292,8 +296,10 @@ async fn a_repair_gets_no_state_that_is_of_another_cluster_ends_before_its_log_o
 
     // The checksums in the archive would be those of the corrupt files.
     add_rows_with_late_corruption(&cluster.state, FAMILIES[FAMILIES.len() - 1]);
-    refused(ask(CLUSTER, applied), ErrorKind::Internal, "backup failed").await;
+    let failed: Value = in_time(ask(CLUSTER, applied).send()).await.unwrap().json().await.unwrap();
     assert!(cluster.replica.condition.is_corrupt());
+    assert_eq!(failed["error"]["kind"], ErrorKind::Internal.as_str());
+    assert_eq!(failed["error"]["message"], format!("backup failed: {}", cluster.state.old_corruption().unwrap()));
     refused(ask(CLUSTER, applied), ErrorKind::Overloaded, "its state is corrupt too").await;
 }
 

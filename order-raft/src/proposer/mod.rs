@@ -404,6 +404,13 @@ mod tests {
     }
 
     #[test]
+    fn a_batch_enters_the_pipeline_while_it_has_room_for_one_more_item() {
+        let mut proposer = leading();
+        proposer.step(submit(1, PROPOSED_ITEMS_MAX - 1));
+        assert_eq!(proposed(&proposer.step(submit(2, SMALL_REQUEST_ITEMS_MAX + 1))), [&[2][..]]);
+    }
+
+    #[test]
     fn large_requests_leave_room_for_smaller_ones() {
         let mut proposer = leading();
         let mut requests = 0..;

@@ -10,6 +10,7 @@ use openraft::raft::AppendEntriesRequest;
 use super::*;
 use crate::{
     leadership::stalls::READ_WAIT_MAX,
+    network::messages::LinkKind,
     node::tests::{CLUSTER, Cluster, LEADER, buy, in_time, wait_until},
     raft::{
         data_dir::Part,
@@ -24,6 +25,7 @@ fn observer(cluster: &Cluster, election_timeout_ms: u64) -> Replica {
     let real = &cluster.replica;
     let mut config = (*cluster.config).clone();
     config.raft.election_timeout_ms = election_timeout_ms;
+    config.raft.unreadable_repair_delay_ms = 3_600_000;
     let condition = Arc::new(Condition::new(real.state.clone()));
     let view = ClusterView::new(real.view.raft.clone(), real.view.peers.clone(), Arc::new(config), condition.clone());
     Replica {
@@ -100,6 +102,19 @@ async fn a_replica_reports_its_position_its_warnings_and_each_fault_of_its_own()
     assert_eq!((&health, problems(&replica)), (&expected, Vec::new()));
     assert_eq!(["catalog", "frontend"].map(|process| health.warnings.get(process).map(Vec::len)), [Some(1), None]);
 
+    let failed_at = Instant::now();
+    replica.condition.corruption_in(Part::Log).note(Fault::unreadable(&replica.data, "EIO"));
+    let shown = problems(&replica);
+    let waiting = |passed| {
+        let text = format!(
+            "replica 9 cannot read some of its data from its disk, but keeps voting (a repair starts in {} s, unless \
+             the disk recovers)",
+            3_600 - passed
+        );
+        [(LEADER, text)]
+    };
+    assert!((0..=failed_at.elapsed().as_secs()).any(|passed| shown == waiting(passed)), "{shown:?}");
+
     replica.condition.corruption_in(Part::Log).note(Fault::corrupt("a bit"));
     replica.condition.repair_obstacle.note((), "no quorum");
     *replica.condition.room.lock() = Room::Exhausted;
@@ -153,7 +168,9 @@ async fn a_replica_reports_peers_that_are_silent_differ_lag_or_are_too_far_away(
     let impatient = observer(&cluster, 0);
     wait_until("both round trips are known", || impatient.health().round_trips_ms.len() == 2).await;
     let too_far = [1, 2].map(|id| {
-        let millis = impatient.view.peers.get(RaftId::initial(id)).round_trip().unwrap().as_millis();
+        let measured = impatient.view.peers.get(RaftId::initial(id)).link(LinkKind::Control).unwrap().round_trip();
+        assert_eq!(impatient.health().round_trips_ms[&id], measured.unwrap().as_micros() as f64 / 1_000.0);
+        let millis = measured.unwrap().as_millis();
         let enough = (2 * millis).next_multiple_of(100);
         let text = format!(
             "the round trip from replica 9 to replica {id} takes {millis} ms, too long for an election; unless the \

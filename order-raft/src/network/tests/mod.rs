@@ -37,6 +37,7 @@ use super::{
     Dialers, Liveness,
     call::{PeerError, call},
     messages::{LinkKind, LostLeader, PeerHello, PeerStatus, SnapshotOffer, ToPeer},
+    snapshot_receive::{self, IncomingSnapshot},
 };
 use crate::{
     adapters::{network::PeerNetwork, state_machine::StateMachine},
@@ -442,7 +443,7 @@ async fn a_snapshot_with_missing_or_extra_bytes_is_rejected() {
 
     let connection = offer(&server).await;
     let refused = call(&connection, |caller| ToPeer::SnapshotChunk("abcde".into(), caller)).await;
-    assert_rejected(&server, &peer, refused, "a chunk of 5 bytes").await;
+    assert_rejected(&server, &peer, refused, "a chunk of 5 bytes, but only 4 bytes remain").await;
 
     let connection = offer(&server).await;
     let refused = call(&connection, |caller| ToPeer::SnapshotChunk("".into(), caller)).await;
@@ -463,6 +464,22 @@ async fn an_interrupted_transfer_is_deleted() {
     drop(connection);
     eventually("the received files are deleted", || server.incoming_directories() == 0).await;
     assert!(peer.installed.lock().is_empty());
+}
+
+/// A new attempt can begin before the receiver notices that the previous one has ended.
+#[test]
+fn unfinished_transfers_have_separate_directories_which_the_next_process_deletes() {
+    let root = tempfile::tempdir().unwrap();
+    let begin = || {
+        let files = vec![SnapshotFile { name: "file".into(), bytes: 4, crc32: 0 }];
+        let offer = SnapshotOffer { vote: Vote::new_committed(3, FIRST), meta: meta(), files };
+        IncomingSnapshot::begin(root.path(), offer).unwrap()
+    };
+    let directories = || root.path().read_dir().unwrap().count();
+    let _unfinished = [begin(), begin()];
+    assert_eq!(directories(), 2);
+    snapshot_receive::clear(root.path()).unwrap();
+    assert_eq!(directories(), 0);
 }
 
 #[tokio::test]
@@ -511,5 +528,6 @@ async fn a_follower_that_rejects_a_heartbeat_stops_and_does_not_confirm_the_lead
     let error = client.stream_append(stream::iter([heartbeat]), option()).await.err().unwrap().to_string();
     assert!(error.contains("has lost entry 7"), "{error}");
     let fault = tokio::time::timeout(WAIT_MAX, server.state.failed()).await.unwrap();
-    assert!(fault.message.contains("missing entry 7") && fault.is_untrusted(), "{fault}");
+    let lost = "missing entry 7, which it acknowledged to replica 1:";
+    assert!(fault.message.contains(lost) && fault.is_untrusted(), "{fault}");
 }

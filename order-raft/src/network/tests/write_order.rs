@@ -1,7 +1,6 @@
 //! What a follower must have recorded before it passes a message to Raft.
 
 use super::*;
-use crate::network::snapshot_receive::IncomingSnapshot;
 
 const HOUR: Duration = Duration::from_secs(3_600);
 

@@ -111,6 +111,15 @@ async fn the_health_of_a_replica_shows_its_frontends_and_the_warnings_of_those_t
         [format!("{Catalog}: d"), format!("frontend {one}: a, b"), format!("frontend {two}: c")]
     );
 
+    let round_trip_ms = || cluster.replica.health().frontends[0].round_trip_ms;
+    in_time(async {
+        while round_trip_ms().is_none() {
+            leaving.check_health(None, &[]).await;
+        }
+    })
+    .await;
+    assert!(round_trip_ms() >= Some(0.002), "no ping returns as fast as {:?} ms", round_trip_ms());
+
     leaving.0.send(&ToReplica::Leave, None);
     drop(crashing);
     wait_until("both have gone", || warnings(&cluster) == [format!("{Catalog}: d")]).await;
@@ -223,8 +232,9 @@ async fn the_status_follows_the_role_and_a_follower_is_ready_only_while_it_keeps
                 reported: watch::Sender::new(None),
                 found_in_term: 0.into(),
             };
-            assert!(!reporter.is_ready(Role::Candidate));
-            reporter.why_not_following().as_deref() == why && reporter.report().ready == why.is_none()
+            assert!(!reporter.is_ready(Role::Candidate) && !reporter.is_ready(Role::Joining));
+            reporter.why_not_following().as_deref() == why
+                && [reporter.report().ready, reporter.is_ready(Role::Learner)] == [why.is_none(); 2]
         })
         .await;
     }

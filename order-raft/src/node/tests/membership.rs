@@ -6,11 +6,12 @@ use bazaar_protocol::{
     status::events::{EventDetails, TransferCause},
 };
 use bazaar_runtime::CallError;
-use bazaar_shop::version::NEWEST;
+use bazaar_shop::version::{FIRST, NEWEST};
 use serde_json::Value;
 
 use super::{
     quorum::{busy, conflict, despite_late_responses},
+    scenes::refusing_port,
     *,
 };
 use crate::{
@@ -61,7 +62,8 @@ async fn a_replica_is_not_added_if_it_is_unreachable_has_another_number_or_belon
         admin: admin.into(),
     };
 
-    let closed = "127.0.0.1:1";
+    let (_socket, closed) = refusing_port();
+    let closed = &closed.to_string();
     let why = bazaar_runtime::connection::connect(closed).await.map(drop).unwrap_err();
     let text =
         format!("cannot add replica 4: the leader (replica 9) cannot connect to its peers address {closed}: {why}");
@@ -76,6 +78,38 @@ async fn a_replica_is_not_added_if_it_is_unreachable_has_another_number_or_belon
 
     cluster.change(add(4, &peers, &willing)).await.unwrap();
     cluster.wait_for_catch_up(new.id).await;
+}
+
+#[tokio::test]
+async fn a_learner_gets_no_vote_while_it_is_silent_or_runs_too_old_a_release() {
+    let cluster = Cluster::start(0).await;
+    let Replica { view, members, .. } = &*cluster.replica;
+    let silent = cluster.start_fake(1).await;
+    silent.respond_to(RespondsTo::Nothing);
+    let member = Member { peers: silent.address.to_string(), ..Member::default() };
+    in_time(view.raft.add_learner(silent.id, member, false)).await.unwrap();
+    wait_until("Raft reports the learner", || view.others().any(|id| id == silent.id)).await;
+    let refused = members.change_members(MemberChange::Promote { id: 1 }).await.unwrap_err();
+    assert_eq!(refused.kind, ErrorKind::MembershipBusy);
+    assert!(refused.message.contains(&format!("replica 1 at {}", silent.address)), "{refused}");
+
+    // A learner's next report may arrive before the check, which then succeeds. Another learner takes its place.
+    let mut promoted = Vec::new();
+    for id in 2..LEADER {
+        let learner = cluster.add_learner(RaftId::initial(id)).await;
+        let peer = view.peers.get(learner.id);
+        wait_until("it has reported", || peer.status().is_some()).await;
+        let promote = async || {
+            peer.state().status.as_mut().unwrap().0.binary_version = FIRST;
+            members.change_members(MemberChange::Promote { id }).await
+        };
+        if let Err(error) = despite_late_responses(promote).await {
+            assert_eq!(error, conflict(format!("replica {id} runs too old a release for this cluster; upgrade it")));
+            return;
+        }
+        promoted.push(learner);
+    }
+    panic!("every learner of the first release got a vote");
 }
 
 #[tokio::test]
@@ -195,7 +229,8 @@ async fn an_upgrade_is_final_only_if_every_member_and_client_is_known_to_run_the
     };
     let _clients = [connect("frontend", NEWEST + 1), connect("catalog", NEWEST)];
     drop(connect("a frontend that has gone", NEWEST));
-    let silent = Member { peers: "127.0.0.1:1".into(), ..Member::default() };
+    let (_socket, closed) = refusing_port();
+    let silent = Member { peers: closed.to_string(), ..Member::default() };
     in_time(view.raft.add_learner(RaftId::initial(4), silent, false)).await.unwrap();
     let message = refusal().await;
     for obstacle in ["catalog runs an older release", "replica 4 does not respond", "replica 9 runs an older release"] {

@@ -211,6 +211,12 @@ async fn the_digest_the_inventory_and_the_audit_describe_the_applied_orders(clus
     let of_all = cluster.state.totals().digest.to_string();
     assert_eq!(get(cluster, "/admin/digest").await, json!({"number": 7, "digest": of_all, "orders": 7}));
     assert_eq!(get(cluster, "/admin/digest?number=3").await, json!({"number": 3, "digest": of_three, "orders": 7}));
+    let beyond = Caller::new().get_json::<Value>(&url(cluster, "/admin/digest?number=8"), WAIT_MAX).await;
+    let Err(CallError::Api(error)) = beyond else { panic!("{beyond:?}") };
+    assert_eq!(
+        (error.kind, &*error.message),
+        (ErrorKind::OrderNotFound, "order 8 not found; this replica has 7 orders")
+    );
 
     let rows = |list: &Value, fields: &[&str]| -> Value {
         let row = |item: &Value| Value::from_iter(fields.iter().map(|field| item[field].clone()));

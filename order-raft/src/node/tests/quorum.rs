@@ -11,7 +11,7 @@ use bazaar_protocol::{
     status::events::{EventDetails, TransferCause},
 };
 use bazaar_runtime::{
-    CallError,
+    ApiFailure, CallError,
     link::Dialer,
     security::tls::{self, Connector},
 };
@@ -235,18 +235,25 @@ async fn a_follower_takes_no_read_index_from_another_cluster() {
     let node = &cluster.node;
     let listener = listen().await;
     let admin = listener.local_addr().unwrap().to_string();
-    let (responds_as, cluster_id) = watch::channel(CLUSTER);
+    let (responds_with, reply) = watch::channel(Err("no term yet"));
     let response = move || {
-        let data = serde_json::json!({"data": {"cluster_id": *cluster_id.borrow(), "index": 1, "last": 1}});
-        std::future::ready(axum::Json(data))
+        let reply = (*reply.borrow()).map(|(cluster_id, index): (&str, u64)| {
+            axum::Json(serde_json::json!({"data": {"cluster_id": cluster_id, "index": index, "last": index + 1}}))
+        });
+        std::future::ready(reply.map_err(|why| ApiFailure::new(ErrorKind::NoQuorum, why)))
     };
     let routes = axum::Router::new().route("/admin/read-index", axum::routing::get(response));
     tokio::spawn(serve(listener, routes, HttpLimits::default(), CancellationToken::new()));
 
     let _leader = cluster.follow(&admin).await;
 
+    let ApiError { kind, message, .. } = node.catch_up().await.unwrap_err();
+    let start = format!("the leader at {admin} did not confirm its log index: ");
+    assert!(kind == ErrorKind::NoLeader && message.starts_with(&start) && message.contains("no term yet"), "{message}");
+    // The leader's last entry is not committed, so the follower does not wait for it.
+    responds_with.send_modify(|reply| *reply = Ok((CLUSTER, cluster.state.applied_index())));
     assert_eq!(node.catch_up().await, Ok(()));
-    responds_as.send_replace("restored");
+    responds_with.send_modify(|reply| *reply = Ok(("restored", 1)));
     let text = format!("address {admin} now belongs to cluster restored");
     assert_eq!(node.catch_up().await, Err(ApiError::new(ErrorKind::NoLeader, text)));
 }

@@ -122,7 +122,8 @@ async fn a_finalizing_that_is_not_committed_in_time_says_that_it_may_still_happe
     };
     let (first, second) = tokio::join!(in_time(members.finalize()), second);
     let error = first.unwrap_err();
-    assert!(error.kind == ErrorKind::NoQuorum && error.message.contains("may still happen"), "{error}");
+    let text = "the finalizing was not committed within 10s and may still happen; it is safe to repeat";
+    assert_eq!(error, ApiError::new(ErrorKind::NoQuorum, text));
     // On a slow machine, the leader may have noticed the lost quorum first.
     let error = second.unwrap_err();
     let is_busy = error == busy("another membership change is in progress; try again when it is done");
