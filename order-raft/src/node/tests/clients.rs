@@ -157,7 +157,7 @@ async fn only_a_frontend_is_believed_about_the_way_to_the_leader() {
     for (from, term, first) in [(Catalog, term, 1), (Frontend, term + 1, 2), (Frontend, term, 3), (Frontend, term, 4)] {
         let mut client = Client::connect(&cluster, from).await;
         client.0.send(&ToReplica::Found { term, checks: vec![check(first), check(7)] }, None);
-        client.check_health(None, &[]).await;
+        assert!(client.check_health(None, &[]).await.is_some(), "the link of the {from} stays open");
     }
     let events = cluster.replica.events.all().into_iter().map(|event| event.details);
     let found = Vec::from_iter(events.filter(|details| matches!(details, EventDetails::FoundByFrontend { .. })));
@@ -179,7 +179,7 @@ async fn only_a_frontend_is_believed_about_the_way_to_the_leader() {
     for from in [Catalog, Frontend] {
         let mut client = Client::connect(&cluster, from).await;
         client.0.send(&ToReplica::Lead, None);
-        client.check_health(None, &[]).await;
+        assert!(client.check_health(None, &[]).await.is_some(), "the link of the {from} stays open");
         assert_eq!(frontends.is_avoided(other, Instant::now()), from == Frontend, "{from}");
     }
 }
