@@ -60,12 +60,19 @@ async fn one_link_too_many_is_refused() {
 
 #[tokio::test]
 async fn a_snapshot_of_more_chunks_than_may_be_in_flight_arrives_as_it_was_sent() {
+    let sizes = [("a", 0), ("b", (CHUNKS_IN_FLIGHT_MAX + 1) * CHUNK_BYTES + 1), ("c", CHUNK_BYTES), ("d", 1), ("e", 0)];
+    assert_snapshot_arrives(sizes).await;
+    // An empty last file would arrive even if the sender stopped before it.
+    assert_snapshot_arrives([("a", 1), ("b", 2)]).await;
+}
+
+/// Sends a snapshot of files with these names and sizes.
+async fn assert_snapshot_arrives<const FILES: usize>(sizes: [(&str, usize); FILES]) {
     let peer = TestPeer::responsive();
     let server = TestServer::start(peer.clone()).await;
     let directory = tempfile::TempDir::new().unwrap();
     // No two chunks are equal, because the length of this pattern is prime.
     let pattern = Vec::from_iter(0..251_u8);
-    let sizes = [("a", 0), ("b", (CHUNKS_IN_FLIGHT_MAX + 1) * CHUNK_BYTES + 1), ("c", CHUNK_BYTES), ("d", 1), ("e", 0)];
     let sent = BTreeMap::from(
         sizes.map(|(name, bytes)| (name.to_owned(), pattern.repeat(bytes / pattern.len() + 1)[..bytes].to_vec())),
     );
