@@ -227,8 +227,8 @@ mod tests {
     use super::*;
     use crate::lookup::catalog_client::CatalogClient;
 
-    /// The catalog's end of the link.
-    struct FakeCatalog(Link<CatalogToFrontend, FrontendToCatalog>);
+    /// The catalog's end of the link, and one message for each time that the frontend has woken its streams.
+    struct FakeCatalog(Link<CatalogToFrontend, FrontendToCatalog>, mpsc::UnboundedReceiver<()>);
 
     impl FakeCatalog {
         /// Starts a link task that sends the lookups in `queue`, and has a cache for `cache_size` stocks.
@@ -252,6 +252,7 @@ mod tests {
             let (client, _) =
                 CatalogClient::new(Caller::new(), config.catalog.service.clone(), ReadConsistency::Strong, WAIT_MAX);
             let lookups = Arc::new(Lookups::new(cache_size, Clock::start(), client, None));
+            let (wake, wakeups) = mpsc::unbounded_channel();
             let task = LinkTask {
                 lookups: Arc::clone(&lookups),
                 replicas: Replicas::new(&config, Connector::default(), Some("c1".parse().unwrap()), None),
@@ -263,10 +264,10 @@ mod tests {
                     grant_ms_max: u64::MAX,
                     ..LeaseConfig::default()
                 },
-                on_change: Box::new(|| {}),
+                on_change: Box::new(move || _ = wake.send(())),
             };
             tokio::spawn(task.run(CancellationToken::new()));
-            (Self(timeout(WAIT_MAX, links.recv()).await.unwrap().unwrap()), lookups)
+            (Self(timeout(WAIT_MAX, links.recv()).await.unwrap().unwrap(), wakeups), lookups)
         }
 
         /// The next message that is not a renewal.
@@ -400,6 +401,18 @@ mod tests {
         catalog.0.send(&CatalogToFrontend::Refill(refill.iter().copied().map(stock).collect()), None);
         catalog.invalidate(&[], &[]).await;
         assert_eq!(cached(), refill);
+    }
+
+    #[tokio::test]
+    async fn an_invalidation_and_a_refill_each_wake_the_streams() {
+        let (_sender, queue) = mpsc::channel(1);
+        let (mut catalog, _lookups) = FakeCatalog::start(queue, 1).await;
+        let name = "A".parse().unwrap();
+        catalog.invalidate(&[name], &[]).await;
+        assert_eq!(catalog.1.len(), 1);
+        catalog.0.send(&CatalogToFrontend::Refill(vec![stock(name)]), None);
+        catalog.invalidate(&[], &[]).await;
+        assert_eq!(catalog.1.len(), 3);
     }
 
     #[tokio::test]

@@ -13,6 +13,7 @@ use tokio::{
 
 use crate::{
     fakes::{Bazaar, QUEUE_IS_FULL, bazaar, bazaar_of, bazaar_with},
+    permissions::with_tokens,
     tokens::guarded_of,
 };
 
@@ -78,12 +79,12 @@ async fn single_trades_and_reads_leave_room_for_other_clients() {
     );
 }
 
-#[tokio::test]
-async fn unfinished_batches_take_only_their_share_of_the_memory() {
-    let bazaar = bazaar().await;
-    let head = "POST /orders/batch HTTP/1.1\r\nhost: x\r\nexpect: 100-continue\r\ncontent-length: 4194304\r\n\r\n";
+/// Announces bodies of `mib` MiB without sending them, and checks that one client gets 32 MiB. `start` is the request
+/// line, with any further headers.
+async fn take_all_memory(bazaar: &Bazaar, start: &str, mib: usize) -> Vec<TcpStream> {
+    let head = format!("{start}\r\nhost: x\r\nexpect: 100-continue\r\ncontent-length: {}\r\n\r\n", mib << 20);
     let mut open = Vec::new();
-    for expected in ["100"; 8].into_iter().chain(["503"]) {
+    for expected in std::iter::repeat_n("100", 32 / mib).chain(["503"]) {
         let mut stream = TcpStream::connect(bazaar.public).await.unwrap();
         let mut response = [0; 12];
         stream.write_all(head.as_bytes()).await.unwrap();
@@ -95,6 +96,19 @@ async fn unfinished_batches_take_only_their_share_of_the_memory() {
     BufReader::new(open.last_mut().unwrap()).read_until(b'}', &mut refusal).await.unwrap();
     let refusal = String::from_utf8_lossy(&refusal);
     assert!(refusal.contains("too many large requests are in progress"), "{refusal}");
+    open
+}
+
+#[tokio::test]
+async fn unfinished_stock_batches_take_only_their_share_of_the_memory() {
+    let (bazaar, _dir) = with_tokens("").await;
+    take_all_memory(&bazaar, "POST /admin/stocks/batch HTTP/1.1\r\nauthorization: Bearer manager", 2).await;
+}
+
+#[tokio::test]
+async fn unfinished_batches_take_only_their_share_of_the_memory() {
+    let bazaar = bazaar().await;
+    let _open = take_all_memory(&bazaar, "POST /orders/batch HTTP/1.1", 4).await;
     assert_eq!(status(bazaar.post_to("/orders/batch").json(&batch("small", 10))).await, 200);
     let large = other_client().post(format!("http://{}/orders/batch", bazaar.public)).json(&batch("large", 8_192));
     assert_eq!(status(large).await, 200);

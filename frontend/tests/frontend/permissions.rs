@@ -209,7 +209,7 @@ fn writes() -> Vec<Case> {
     cases.map(|(path, body, needs, status)| Case { method: "POST", path, body, needs, status }).into()
 }
 
-async fn with_tokens(more: &str) -> (Bazaar, TempDir) {
+pub(crate) async fn with_tokens(more: &str) -> (Bazaar, TempDir) {
     let directory = TempDir::new().unwrap();
     let entry = |Token { name, scopes, account }| {
         let account = account.map_or(String::new(), |account| format!("account = {account:?}\n"));

@@ -248,6 +248,7 @@ fn reads_need_a_valid_lease_whose_floor_is_exposed() {
     assert_eq!(mirror.serving(at(2_499)), Serving::Yes);
     assert_eq!(mirror.serving(at(2_500)), Serving::Behind, "the lease starts when the catalog sent its request");
     change(&mut mirror, 11, &[]);
+    assert_eq!(mirror.serving(at(2_500)), Serving::Behind, "lookups do not see a change that is only applied");
     assert!(exposes(&mut mirror, 2_500));
     assert_eq!(mirror.serving(at(2_999)), Serving::Yes);
     assert_eq!(mirror.serving(at(3_000)), Serving::NoLease);
