@@ -237,9 +237,13 @@ mod tests {
         let mut recording = std::pin::pin!(absences.record());
         run_until(recording.as_mut(), "the catch-up is recorded", || !results().is_empty()).await;
         tokio::select! {
-            () = recording => panic!("the job has ended"),
+            () = recording.as_mut() => panic!("the job has ended"),
             _ = async { (observed(last).await, observed(last).await) } => {}
         }
         assert_eq!(results(), [(false, 0)]);
+
+        absences.absent_after.send_replace(last - 2);
+        run_until(recording, "the next catch-up is recorded", || results().len() > 1).await;
+        assert_eq!(results(), [(false, 0), (false, 2)], "it counts from its own absence");
     }
 }

@@ -270,6 +270,10 @@ fn clusters_are_found_through_symlinks_and_old_pid_files() -> Result<()> {
     fs::write(cluster.data().join("run/replica-1.pid"), cluster.pid("replica-2")?.to_string())?;
     ensure!(cluster.fails(&["kill", "1"])?.contains("replica-1 is not running"), "'kill' trusted the process id alone");
     cluster.succeeds(&["restart", "1"])?;
+    let mut without_config = Command::new(binary("bazaar"));
+    without_config.args(["cluster", "restart", "catalog", "--data"]).arg(cluster.data());
+    let done = run(without_config)?;
+    ensure!(done.status.success(), "--data does not select its cluster's configuration: {done:?}");
     ensure!(cluster.pids()?.len() == PROCESSES, "a process is missing");
     Ok(())
 }

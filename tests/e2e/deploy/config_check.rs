@@ -9,10 +9,13 @@ use tempfile::TempDir;
 #[test]
 fn config_check_skips_only_the_processes_of_other_machines() -> Result<()> {
     let directory = TempDir::new()?;
-    let expect = |line: &str, code, part: &str| {
+    let bazaar = |line: &str| {
         let mut command = Command::new(binary("bazaar"));
         command.args(line.split(' ')).current_dir(&directory);
-        let done = run(command)?;
+        run(command)
+    };
+    let expect = |line: &str, code, part: &str| {
+        let done = bazaar(line)?;
         ensure!(
             done.status.code() == Some(code) && [&done.out, &done.err].iter().any(|it| it.contains(part)),
             "{done:?}"
@@ -26,6 +29,8 @@ fn config_check_skips_only_the_processes_of_other_machines() -> Result<()> {
     expect(&check("two/host-2"), 0, &skipped("replica-1, catalog"))?;
     expect(&check("two/operator"), 0, &skipped("replica-1, replica-2, catalog, frontend"))?;
     expect(&(check("two/host-1") + " replica-2"), 1, "replica-2 cannot start: cannot read")?;
+    let named = bazaar(&(check("two/host-1") + " replica-1"))?;
+    ensure!(named.status.success() && !named.out.contains("not checked"), "{named:?}");
 
     // Without any certificate, or on the only machine, a missing one is a mistake.
     for name in ["frontend", "replica-2"] {

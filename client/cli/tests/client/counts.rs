@@ -102,7 +102,7 @@ async fn a_dated_count_names_the_state_that_the_stock_had_then() {
     );
     assert_eq!([events.unwrap(), change].map(|request| request.cluster.as_deref()), [Some("c1"); 2]);
 
-    ended(&server.run(&count.replace("2026", "2999")).await, 2, "that is in the future, because it is 2");
+    ended(&server.run(&count.replace("2026", "2999")).await, 2, "that is in the future, because it is 20");
     server.data("GET /token", json!({"scopes": ["manage"], "account": "ann"}));
     ended(&server.run(&count).await, 1, "--counted-at must read the orders of all accounts");
     assert!(server.requests("POST").is_empty());

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use tokio::{io::AsyncReadExt, net::TcpListener};
 
 use crate::{
-    canned::{Canned, TIME, order},
+    canned::{Canned, TIME, order, stock},
     fake::{Fake, error},
     support::{bazaar, closed_port, command, ended, in_time, text, write_config},
 };
@@ -49,6 +49,17 @@ async fn the_report_of_repeated_trades_has_the_first_and_the_last_order_and_thei
     assert_eq!([&report["first"]["number"], &report["last"]["number"], &report["number"]], [7, 9, 9]);
     assert_eq!([&report["accepted"], &report["replayed"], &report["repeated"]["count"]], [3, 0, 3]);
     assert_eq!(report["cluster_id"], "c1");
+}
+
+#[tokio::test]
+async fn repeated_lookups_show_the_last_response() {
+    let server = Canned::start().await;
+    server.bodies(
+        "GET /stocks/lamp",
+        [7, 8, 9].map(|version| json!({"data": stock("lamp", json!({"version": version}))})),
+    );
+    let report: Value = serde_json::from_str(&server.printed("query lamp --repeat 3 --output json").await).unwrap();
+    assert_eq!(report["version"], 9, "{report}");
 }
 
 #[tokio::test]

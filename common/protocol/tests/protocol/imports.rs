@@ -321,6 +321,8 @@ fn similar_names_that_no_spreadsheet_makes_are_accepted() {
         ("1/2/2027", "2/1/2027"),
         ("MAR-1", "MARK-1"),
         ("9:30", "9:30 PM"),
+        ("9:30:01", "9:31"),
+        ("9:01", "10:00"),
         ("1234567890123456", "1234567890123457"),
     ] {
         assert_eq!(doubts(&[new], &[old]), [""; 0], "{old} and {new}");

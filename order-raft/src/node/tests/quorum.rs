@@ -12,6 +12,7 @@ use bazaar_protocol::{
 };
 use bazaar_runtime::{
     ApiFailure, CallError,
+    backup::read_archive,
     link::Dialer,
     security::tls::{self, Connector},
 };
@@ -253,6 +254,10 @@ async fn a_follower_takes_no_read_index_from_another_cluster() {
     // The leader's last entry is not committed, so the follower does not wait for it.
     responds_with.send_modify(|reply| *reply = Ok((CLUSTER, cluster.state.applied_index())));
     assert_eq!(node.catch_up().await, Ok(()));
+    let url = format!("http://{}/admin/backup", cluster.config.replica(LEADER).unwrap().admin);
+    let backup = in_time(Caller::new().post(url).send()).await.unwrap().bytes().await.unwrap();
+    let manifest = read_archive(&backup[..], |_| Ok(std::io::sink())).unwrap().manifest;
+    assert_eq!(manifest.replica, node.view.id(), "a backup names its source, not the leader");
     responds_with.send_modify(|reply| *reply = Ok(("restored", 1)));
     let text = format!("address {admin} now belongs to cluster restored");
     assert_eq!(node.catch_up().await, Err(ApiError::new(ErrorKind::NoLeader, text)));
