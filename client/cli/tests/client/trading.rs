@@ -59,7 +59,7 @@ async fn repeated_lookups_show_the_last_response() {
         [7, 8, 9].map(|version| json!({"data": stock("lamp", json!({"version": version}))})),
     );
     let report: Value = serde_json::from_str(&server.printed("query lamp --repeat 3 --output json").await).unwrap();
-    assert_eq!(report["version"], 9, "{report}");
+    assert_eq!(report["stock"]["version"], 9);
 }
 
 #[tokio::test]
