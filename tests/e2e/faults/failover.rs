@@ -78,6 +78,7 @@ async fn a_leader_transfers_leadership_before_it_stops() -> Result<()> {
         cluster.restart(Name::Replica(stopped)).await?;
         let events = cluster.events(stopped).await?;
         ensure!(events.iter().any(|event| matches!(event, EventDetails::Transferring { .. })), "{events:?}");
+        ensure!(events.contains(&EventDetails::Stopping), "the history would show a crash: {events:?}");
     }
     cluster.check(None).await?;
     Ok(())
