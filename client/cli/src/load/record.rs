@@ -6,15 +6,19 @@
 use std::{
     collections::BTreeMap,
     fs::{File, OpenOptions},
-    io::Write,
+    io::{Read, Write},
+    os::unix::fs::FileExt,
     path::Path,
 };
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use bazaar_protocol::{ClusterId, api::OrderView};
 use bazaar_shop::{IdempotencyKey, Quantity, Side, StockName};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+
+/// How each line of a [`RecordFile`] begins.
+const LINE_START: &[u8] = br#"{"number":"#;
 
 /// A client's record of an acknowledged order.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -70,11 +74,25 @@ pub struct RecordFile {
 }
 
 impl RecordFile {
-    /// Opens the file for appending, creating it if needed.
+    /// Opens the file for appending, creating it if needed. Refuses a file that has other contents.
     pub fn open(path: &Path) -> Result<Self> {
-        let file = OpenOptions::new().create(true).append(true).open(path);
-        file.map(|file| Self { file: Mutex::new(file) })
-            .with_context(|| format!("cannot open {}; choose another file with --records", path.display()))
+        let open = || {
+            let mut file = OpenOptions::new().create(true).append(true).open(path)?;
+            if let Some(last) = file.metadata()?.len().checked_sub(1) {
+                let existing = File::open(path)?;
+                let mut start = Vec::new();
+                (&existing).take(LINE_START.len() as u64).read_to_end(&mut start)?;
+                ensure!(LINE_START.starts_with(&start), "it does not begin as 'bazaar workload' writes it");
+                // A killed client can leave an incomplete line, which must not swallow the next record.
+                let mut end = [0];
+                existing.read_exact_at(&mut end, last)?;
+                if end != *b"\n" {
+                    file.write_all(b"\n")?;
+                }
+            }
+            Ok(Self { file: Mutex::new(file) })
+        };
+        open().with_context(|| format!("cannot append to {}; choose another file with --records", path.display()))
     }
 
     /// Appends a record with a single write, so that concurrent clients and processes do not interleave their lines.
@@ -98,21 +116,25 @@ pub struct SavedRecords {
     /// How many records belong to earlier clusters. They cannot be checked, because a cluster that was restored from a
     /// backup can reuse their order numbers.
     pub of_earlier_clusters: usize,
-    /// Whether the last line is incomplete, as a killed client can leave it.
-    pub is_cut_off: bool,
+    /// How many lines are incomplete, as a killed client can leave them.
+    pub incomplete: usize,
 }
 
-/// Parses the text of a [`RecordFile`]. Any invalid line except an incomplete last one is an error, and so are two
-/// different records with the same order number.
+/// Parses the text of a [`RecordFile`]. Any invalid line except an incomplete one is an error, and so are two different
+/// records with the same order number.
 pub fn parse_records(text: &str) -> Result<SavedRecords> {
     let mut records = Records::new();
     let mut cluster = None;
     let mut of_earlier_clusters = 0;
-    let complete = text.rfind('\n').map_or("", |end| &text[..end]);
-    for (at, line) in complete.lines().enumerate().filter(|(_, line)| !line.is_empty()) {
-        let line: SavedOrder<Record> =
-            serde_json::from_str(line).with_context(|| format!("invalid record in line {}", at + 1))?;
-        let SavedOrder { record, cluster_id } = line;
+    let mut incomplete = 0;
+    for (at, line) in text.lines().enumerate().filter(|(_, line)| !line.trim().is_empty()) {
+        let SavedOrder::<Record> { record, cluster_id } = match serde_json::from_str(line) {
+            Err(error) if error.is_eof() => {
+                incomplete += 1;
+                continue;
+            }
+            parsed => parsed.with_context(|| format!("invalid record in line {}", at + 1))?,
+        };
         // A line without an id, as the tour writes it, belongs to the same cluster as the lines around it.
         if let Some(id) = cluster_id {
             if cluster.as_ref().is_some_and(|previous| *previous != id) {
@@ -127,8 +149,7 @@ pub fn parse_records(text: &str) -> Result<SavedRecords> {
         }
         records.insert(record.number, record);
     }
-    let is_cut_off = !text[complete.len()..].trim().is_empty();
-    Ok(SavedRecords { records, cluster, of_earlier_clusters, is_cut_off })
+    Ok(SavedRecords { records, cluster, of_earlier_clusters, incomplete })
 }
 
 #[cfg(test)]
@@ -192,17 +213,22 @@ mod tests {
     }
 
     #[test]
-    fn an_incomplete_last_line_is_ignored() {
+    fn a_line_that_is_cut_off_at_any_byte_costs_no_other_record() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("records");
-        let file = RecordFile::open(&path).unwrap();
-        file.append(&record(2), Some("c".parse().unwrap())).unwrap();
-        file.append(&record(1), Some("c".parse().unwrap())).unwrap();
-        let mut text = std::fs::read_to_string(&path).unwrap();
-        text.push_str("{\"number\":3,\"na");
-        let SavedRecords { records, cluster, .. } = parse_records(&text).unwrap();
-        assert_eq!(cluster.as_deref(), Some("c"));
-        assert_eq!(records.into_values().collect::<Vec<_>>(), [record(1), record(2)]);
+        let append = |number| RecordFile::open(&path).unwrap().append(&record(number), "c".parse().ok()).unwrap();
+        append(1);
+        append(2);
+        let written = std::fs::read_to_string(&path).unwrap();
+        for length in written.len() / 2 + 1..=written.len() {
+            std::fs::write(&path, &written[..length]).unwrap();
+            append(3);
+            let text = std::fs::read_to_string(&path).unwrap();
+            let SavedRecords { records, incomplete, .. } = parse_records(&text).unwrap();
+            let expected = if length < written.trim_end().len() { (vec![1, 3], 1) } else { (vec![1, 2, 3], 0) };
+            assert_eq!((Vec::from_iter(records.into_keys()), incomplete), expected, "{text}");
+            assert_eq!(text.lines().count(), 3, "{text}");
+        }
     }
 
     #[test]

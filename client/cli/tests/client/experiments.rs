@@ -202,6 +202,20 @@ async fn a_sweep_that_fails_prints_the_keys_of_its_undecided_trades() {
 }
 
 #[tokio::test]
+async fn a_workload_appends_no_records_to_another_kind_of_file() {
+    let fake = Fake::start().await;
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("file");
+    for contents in [&b"name,price,quantity\nlamp,1,5\n"[..], b"{\"orders\":[]}", b"\xff\xfe{\0\"\0n\0", b"x"] {
+        std::fs::write(&path, contents).unwrap();
+        let (output, _) = run(&fake, &format!("{WORKLOAD} --records {}", path.display())).await;
+        ended(&output, 1, "it does not begin as ");
+        assert_eq!(std::fs::read(&path).unwrap(), contents);
+    }
+    assert!(fake.state().keys.is_empty(), "a trade was sent");
+}
+
+#[tokio::test]
 #[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "needs /dev/full")]
 async fn a_workload_fails_if_its_records_are_incomplete() {
     let (output, report) = run(&Fake::start().await, &format!("{WORKLOAD} --records /dev/full")).await;

@@ -217,11 +217,11 @@ fn unreadable_row(frontend: &Frontend, last: u64, failure: &Failure) -> Row {
 
 /// The row that says which of the records cannot be checked. `None` if the file has some, and all can be.
 fn unchecked_records_row(saved: &SavedRecords) -> Option<Row> {
-    let SavedRecords { records, of_earlier_clusters, is_cut_off, .. } = saved;
+    let SavedRecords { records, of_earlier_clusters, incomplete, .. } = saved;
     let left_out = [
         (*of_earlier_clusters > 0)
             .then(|| format!("{} from before a restore or a reset", counted(*of_earlier_clusters as u64, "record"))),
-        is_cut_off.then(|| "1 incomplete record".into()),
+        (*incomplete > 0).then(|| counted(*incomplete as u64, "incomplete record")),
         records.is_empty().then(|| "acknowledged orders, because the file has none".into()),
     ];
     let unchecked = left_out.into_iter().flatten().reduce(|all, next| format!("{all}; {next}"))?;
@@ -345,6 +345,7 @@ mod tests {
             (format!("{first}{second}{restored}"), Some("2 records from before a restore or a reset")),
             (format!("{first}{restored}{second}"), Some("2 records from before a restore or a reset")),
             (format!("{first}{}", &second[..9]), Some("1 incomplete record")),
+            (format!("{0}\n{first}{0}", &second[..9]), Some("2 incomplete records")),
             (String::new(), Some("acknowledged orders, because the file has none")),
         ] {
             let row = unchecked_records_row(&parse_records(&text).unwrap());
