@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use crate::{
     canned::{Canned, TIME, order, refusal, with},
-    support::{ended, text},
+    support::{ended, in_time, text},
 };
 
 fn hold() -> Value {
@@ -91,6 +91,25 @@ async fn a_hold_that_sells_is_not_sent() {
         ended(&server.run(line).await, 2, "only buys can be held");
     }
     assert!(server.requests("").is_empty());
+}
+
+#[tokio::test]
+async fn a_return_that_names_a_line_twice_is_not_sent() {
+    let server = Canned::start().await;
+    ended(&server.run("basket return 5 0:1 0:1").await, 2, "the index 0 appears twice");
+    assert!(server.requests("").is_empty());
+}
+
+#[tokio::test]
+async fn a_quoted_amount_never_becomes_part_of_the_name() {
+    let server = Canned::start().await;
+    server.data("POST /baskets", hold());
+    let line = json!({"name": "lamp", "type": "buy", "quantity": 1_200, "limit_price": 16.5});
+    for words in [&["buy", "lamp", "1 200@16.50"][..], &["buy", "lamp", "1200@16,50 €"], &["buy lamp 1200@16.50"]] {
+        ended(&in_time(server.command("basket new").args(words).output()).await.unwrap(), 0, "");
+        assert_eq!(server.change().body, json!({"lines": [line]}), "{words:?}");
+    }
+    ended(&server.run("basket new buy lamp 1 buy mug").await, 2, "invalid line 2 \"buy mug\": expected 'buy|sell");
 }
 
 #[tokio::test]

@@ -2,15 +2,14 @@
 
 use std::path::PathBuf;
 
-use anyhow::{Context as _, Result, anyhow};
+use anyhow::Result;
 use bazaar_protocol::{
     ErrorKind,
     api::baskets::{
         BasketBody, BasketChangeBody, BasketReturn, BasketReturnBody, BasketView, ConfirmBody, LineBody, PricedLineView,
     },
-    input::{self, numbers, quoted},
+    input::numbers,
 };
-use bazaar_runtime::text_file;
 use bazaar_shop::{
     AccountId, IdempotencyKey, KeyScope, Operation, Reference,
     basket::BasketState,
@@ -25,6 +24,7 @@ use serde_json::{Value, json};
 use stock_bazaar::{Pages, new_key, types::BasketFilter};
 
 use super::{
+    basket_lines::read_lines,
     change::{Change, Changed},
     paged::{self, Ending},
 };
@@ -58,7 +58,6 @@ If the command ends without a result, even after Ctrl-C, the error includes the 
 
 /// `bazaar basket holds --cancel` cancels this many holds in parallel.
 const CANCELS_AT_ONCE: usize = 64;
-const LINE_FORM: &str = "expected 'buy|sell NAME QUANTITY[=PRICE][@LIMIT_PRICE]'";
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
@@ -123,7 +122,7 @@ struct NewArgs {
     #[allow(rustdoc::broken_intra_doc_links, reason = "the brackets are part of the help")]
     #[arg(value_name = "LINE", required_unless_present = "file", conflicts_with = "file")]
     words: Vec<String>,
-    /// Read the lines from a text file, or '-' for stdin. Names need no quotes there.
+    /// Read the lines from a text file, or '-' for stdin. Names need no quotes there, and numbers have no spaces.
     #[arg(long)]
     file: Option<PathBuf>,
     /// Reserve the quantities and prices for this long, at most a week, instead of buying immediately.
@@ -203,7 +202,7 @@ struct HoldsArgs {
     #[arg(long, value_name = "HOLDS", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
     limit: u32,
     /// Show all holds, however many there are.
-    #[arg(long, overrides_with = "limit")]
+    #[arg(long, conflicts_with = "limit")]
     all: bool,
 }
 
@@ -281,6 +280,7 @@ async fn return_lines(context: &Context, args: ReturnArgs) -> Result<()> {
     let change = Change::new(key);
     // A request without `lines` returns all that is left of the basket.
     let lines = Some(lines).filter(|lines| !lines.is_empty());
+    BasketAction::Return { lines: lines.clone(), restock: !no_restock }.validate().map_err(usage)?;
     // The server restocks by default. So send `restock: false` with `--no-restock`, and otherwise omit the field.
     let body = BasketReturnBody { lines, restock: no_restock.then_some(false) };
     let request = context.frontend.return_basket(&change.key, id, &body);
@@ -312,48 +312,6 @@ fn name_lines(context: &Context, mut error: CliError, numbers: &[usize], lines: 
         }
     }
     error
-}
-
-/// Reads the lines of a basket from `file`, or else from the `words` of the command line, three for each line. Returns
-/// the same as [`parse_lines`].
-fn read_lines(words: &[String], file: Option<PathBuf>) -> Result<(Vec<usize>, Vec<LineBody>)> {
-    let text = match file {
-        Some(file) => text_file::read_or_stdin(&file, text_file::BASKET)?,
-        None => words.chunks(3).map(|line| line.join(" ") + "\n").collect(),
-    };
-    Ok(parse_lines(&text)?)
-}
-
-/// Parses the lines of a basket, skipping blank ones. Returns two lists of equal length: the line numbers in the text,
-/// counted from 1, and the parsed lines.
-fn parse_lines(text: &str) -> Result<(Vec<usize>, Vec<LineBody>), CliError> {
-    let numbered = (1..).zip(input::lines(text).map(str::trim));
-    let parsed = numbered.filter(|(_, line)| !line.is_empty()).map(|(number, line)| match parse_line(line) {
-        Ok(line) => Ok((number, line)),
-        Err(error) => Err(CliError::new(Exit::Usage, format!("invalid line {number} {}: {error}", quoted(line)))),
-    });
-    parsed.collect()
-}
-
-/// Parses a line such as `buy GameStart 3@16`. The stock's name is everything between the first word and the last,
-/// because it can contain spaces.
-fn parse_line(line: &str) -> Result<LineBody> {
-    let (side, rest) = line.split_once(char::is_whitespace).context(LINE_FORM)?;
-    let (name, amount) = rest.rsplit_once(char::is_whitespace).context(LINE_FORM)?;
-    // The amount has the form `QUANTITY[=PRICE][@LIMIT_PRICE]`. Split it at `@` first, and then at `=`.
-    let mut limited = amount.splitn(2, '@');
-    let mut priced = limited.next().unwrap_or_default().splitn(2, '=');
-    let quantity = numbers::trade_quantity(priced.next().unwrap_or_default());
-    let price = |text: Option<&str>, what: &str| {
-        text.map(numbers::price).transpose().map_err(|invalid| anyhow!("{what}: {invalid}"))
-    };
-    Ok(LineBody {
-        side: side.to_lowercase().parse().context(LINE_FORM)?,
-        name: name.trim().parse()?,
-        quantity: quantity.map_err(|invalid| anyhow!("quantity: {invalid}; {LINE_FORM}"))?,
-        price: price(priced.next(), "price")?,
-        limit_price: price(limited.next(), "limit price")?,
-    })
 }
 
 impl Report for BasketReturn {
@@ -451,43 +409,4 @@ async fn cancel_all(context: &Context, args: &HoldsArgs) -> Result<()> {
     }
     context.printer.print(&report);
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn lines_keep_their_numbers_and_names_may_contain_any_separator() {
-        let (numbers, lines) = parse_lines("Buy BANK  CHARGES 2 3\r\n\n sell\ta@b:1   4@1.5 \n").unwrap();
-        assert_eq!(numbers, [1, 3]);
-        let expected = json!([
-            {"type": "buy", "name": "BANK  CHARGES 2", "quantity": 3},
-            {"type": "sell", "name": "a@b:1", "quantity": 4, "limit_price": 1.5},
-        ]);
-        assert_eq!(lines, serde_json::from_str::<Vec<LineBody>>(&expected.to_string()).unwrap());
-    }
-
-    #[test]
-    fn an_invalid_line_is_named() {
-        let malformed = ["buy A", "buy  3", "A 3 buy", "buy 3 A", "buy Ä 1"];
-        let bad_amounts = ["buy A 0", "buy A -1", "buy A 1@", "buy A 1@0.001", "buy A 1@2@3", "buy A 1=2=3"];
-        for line in malformed.into_iter().chain(bad_amounts) {
-            let error = parse_lines(&format!("buy A 1\n{line}")).unwrap_err().to_string();
-            assert!(error.starts_with(&format!("invalid line 2 {line:?}: ")), "{error}");
-        }
-    }
-
-    #[test]
-    fn an_invalid_amount_says_which_of_its_parts_is_wrong_and_why() {
-        let quantity = numbers::trade_quantity("x").unwrap_err();
-        let price = numbers::price("x").unwrap_err();
-        for (amount, reason) in [
-            ("x=2@3", format!("quantity: {quantity}; {LINE_FORM}")),
-            ("1=x@3", format!("price: {price}")),
-            ("1=2@x", format!("limit price: {price}")),
-        ] {
-            assert_eq!(parse_line(&format!("buy A {amount}")).unwrap_err().to_string(), reason);
-        }
-    }
 }

@@ -17,6 +17,7 @@
 
 pub mod account;
 pub mod basket;
+mod basket_lines;
 pub(crate) mod change;
 pub mod orders;
 mod paged;
