@@ -124,10 +124,19 @@ async fn follow_with_all_begins_at_the_first_order() {
 async fn the_advice_of_a_short_list_can_be_appended_to_its_command() {
     let fake = Fake::start().await;
     fake.make_orders(21);
-    for (list, last) in [("orders", 21), ("orders --events", 22)] {
+    for list in ["orders", "orders --events"] {
         let line = format!("{list} --after 0 --limit 2");
         assert_eq!(numbers(&run(&fake, &format!("{line} --after 2")).await.0), [3, 4], "{line}");
-        assert_eq!(numbers(&run(&fake, &format!("{line} --all")).await.0), Vec::from_iter(1..=last), "{line}");
+    }
+}
+
+#[tokio::test]
+async fn all_with_a_limit_is_refused_so_that_neither_is_ignored() {
+    let fake = Fake::start().await;
+    for list in ["orders", "orders --follow", "basket holds"] {
+        for flags in [["--all", "--limit=2"], ["--limit=2", "--all"]] {
+            ended(&bazaar(&fake, &Vec::from_iter(list.split(' ').chain(flags))).await, 2, "cannot be used with");
+        }
     }
 }
 

@@ -77,7 +77,8 @@ async fn events_and_holds_are_listed_across_pages_and_name_the_place_to_continue
         }
     }
     let table = bazaar(&fake, &["basket", "holds", "--after", "1", "--limit", "2"]).await;
-    assert_eq!(text(&table.stderr).lines().last(), Some("continue with --after 3, or list everything with --all"));
+    let advice = "continue with --after 3, or list everything with --all and no --limit";
+    assert_eq!(text(&table.stderr).lines().last(), Some(advice));
 }
 
 #[tokio::test]

@@ -13,6 +13,9 @@ use crate::{
     output::{exit::CliError, list::List},
 };
 
+/// Advice for a list that its limit has cut short.
+pub(super) const LIST_ALL: &str = "list everything with --all and no --limit";
+
 /// How a list ends. `C` is its cursor.
 pub(super) struct Ending<'a, C> {
     /// What a table without rows says.
@@ -58,7 +61,7 @@ where
     if list.finish(&(ending.fields)(cursor), ending.if_empty)
         && let Some(cursor) = cursor
     {
-        context.printer.note(&format!("{}, or list everything with --all", (ending.advice)(cursor)));
+        context.printer.note(&format!("{}, or {LIST_ALL}", (ending.advice)(cursor)));
     }
     Ok(())
 }

@@ -81,7 +81,7 @@ pub struct OrdersArgs {
     #[arg(long, value_name = "ORDERS", value_parser = clap::value_parser!(u64).range(1..))]
     pub limit: Option<u64>,
     /// Show all orders, from the first or from --after.
-    #[arg(long, overrides_with = "limit")]
+    #[arg(long, conflicts_with = "limit")]
     pub all: bool,
     /// Show only orders of this stock.
     #[arg(long, value_name = "NAME")]
@@ -190,7 +190,7 @@ async fn list(context: &Context, args: &OrdersArgs, cluster: Option<&ClusterId>)
     // The newest orders are limited by their numbers.
     paged::print(context, frontend.list_orders(&filter), limit.filter(|_| args.after.is_some()), ending).await?;
     if has_earlier {
-        context.printer.note("there are earlier orders; raise --limit, or list everything with --all");
+        context.printer.note(&format!("there are earlier orders; raise --limit, or {}", paged::LIST_ALL));
     }
     Ok(())
 }
