@@ -175,7 +175,14 @@ pub async fn run(context: &Context, args: MembersArgs) -> Result<()> {
                 leader.transfer(id).await?;
                 successor.members().await
             };
-            (format!("replica {id} is the leader"), cluster.ask_leader(transfer).await?)
+            let members = cluster.ask_leader(transfer).await;
+            if members.as_ref().is_err_and(|error| Exit::of(error) == Exit::Refused)
+                && let Err(failure) = successor.health().await
+            {
+                let why = format!("replica {id} is not responding ({failure}); see {}", hint::quoted("status"));
+                bail!(CliError::caused_by(&failure, why));
+            }
+            (format!("replica {id} is the leader"), members?)
         }
         MembersCommand::Remove { id } if !cluster.current().await?.iter().any(|member| member.id == id) => {
             (format!("replica {id} is not a member; nothing changed"), listed)

@@ -146,6 +146,15 @@ async fn a_change_is_sent_to_the_leader_unless_it_has_been_made() {
 }
 
 #[tokio::test]
+async fn a_refused_transfer_can_be_tried_again_only_if_the_successor_is_down() {
+    let cluster = Scripted::start().await;
+    cluster.replica(1).reply("POST /admin/transfer", [Err(ErrorKind::MembershipConflict)]);
+    ended(&cluster.run("members transfer 2").await, 5, "membership_conflict");
+    cluster.replica(2).set_down(true);
+    ended(&cluster.run("members transfer 2").await, 3, "replica 2 is not responding");
+}
+
+#[tokio::test]
 async fn an_interrupted_addition_or_replacement_is_resumed() {
     for (line, has_old_voter) in [("members add 3", false), ("members replace 3", true)] {
         let cluster = Scripted::start().await;
