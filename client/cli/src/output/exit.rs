@@ -59,7 +59,9 @@ impl Exit {
             Self::Refused => {
                 "rejected by the cluster, for example: not permitted, not found, not enough left, key already used"
             }
-            Self::Interrupted => "interrupted by Ctrl-C, SIGTERM or SIGHUP",
+            Self::Interrupted => {
+                "interrupted by Ctrl-C; after SIGTERM or SIGHUP, a command that has nothing to clean up ends with 143 or 129"
+            }
         }
     }
 

@@ -1,6 +1,9 @@
 //! Commands that run until they are interrupted.
 
-use std::process::{Output, Stdio};
+use std::{
+    os::unix::process::ExitStatusExt,
+    process::{Output, Stdio},
+};
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -162,6 +165,16 @@ async fn an_interrupted_workload_still_verifies_its_orders() {
         let report: Value = serde_json::from_slice(&output.stdout).unwrap();
         assert_eq!((&report["interrupted"], &report["mismatches"]), (&true.into(), &0.into()));
     }
+}
+
+#[tokio::test]
+async fn a_command_that_has_nothing_to_clean_up_is_ended_by_the_signal() {
+    let fake = Fake::start().await;
+    let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let running =
+        Running::start(&fake, &["ready", &format!("http://{}", silent.local_addr().unwrap()), "--wait-s=600"]);
+    let _request = in_time(silent.accept()).await.unwrap();
+    assert_eq!(running.signal(Signal::TERM).await.status.signal(), Some(Signal::TERM.as_raw()));
 }
 
 #[tokio::test]
