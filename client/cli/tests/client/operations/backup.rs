@@ -59,6 +59,12 @@ async fn with_backup() -> (Scripted, Vec<u8>) {
 }
 
 #[tokio::test]
+async fn a_series_keeps_at_least_one_backup() {
+    let (cluster, _) = with_backup().await;
+    cluster.ended(&cluster.run("backup series --keep 0").await, 2, "expected a whole number of at least 1");
+}
+
+#[tokio::test]
 async fn a_backup_waits_for_a_ready_replica_and_is_described_as_inspect_does() {
     let (cluster, bytes) = with_backup().await;
     cluster.replicas.iter().for_each(|it| it.amend("GET /health", json!({"ready": false})));
@@ -73,7 +79,7 @@ async fn a_backup_waits_for_a_ready_replica_and_is_described_as_inspect_does() {
         last log entry index 3, term 1
         orders 4
         digest ab
-        taken 1970-01-01T00:00:06.000Z
+        taken 1970-01-01T00:00:06Z
         size {} bytes
         checksum {checksum}
         files 1

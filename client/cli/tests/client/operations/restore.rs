@@ -155,7 +155,7 @@ async fn the_request_for_consent_says_what_would_be_lost_and_how_to_save_it() {
     let output = cluster.run("restore backup --discard-orders=").await;
     let expected = format!(
         "a restore undoes all orders, holds, returns and stock changes that the backup lacks
-        backup: cluster {OTHER_CLUSTER}, 4 orders, as of 1970-01-01T00:00:06.000Z
+        backup: cluster {OTHER_CLUSTER}, 4 orders, as of 1970-01-01T00:00:06Z
         releases: every release can run it (cluster version 1, written by 7.8.9)
         replaces: cluster {CLUSTER}, 9 orders, the last at 1970-01-01T00:00:00.000Z
         the backup is of ANOTHER cluster, or from before a restore; check that it is the right file

@@ -30,7 +30,7 @@ use std::{
 use anyhow::{Context as _, Result, ensure};
 use bazaar_protocol::ReplicaId;
 use bazaar_runtime::{
-    backup::{STANDARD_STREAM, Verified, open_backup, read_archive},
+    backup::{Manifest, STANDARD_STREAM, Verified, open_backup, read_archive},
     storage::data_dir::make_private,
 };
 use bazaar_shop::Timestamp;
@@ -79,8 +79,12 @@ pub struct BackupArgs {
     #[arg(long, value_name = "ID")]
     replica: Option<ReplicaId>,
     /// Treat FILE as a directory: add a timestamped backup, then delete all but this cluster's newest N.
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", value_parser = parse_keep)]
     keep: Option<NonZeroUsize>,
+}
+
+fn parse_keep(text: &str) -> Result<NonZeroUsize, &'static str> {
+    text.parse().map_err(|_| "expected a whole number of at least 1")
 }
 
 #[derive(Debug, Subcommand)]
@@ -109,6 +113,11 @@ impl BackupReport {
     }
 }
 
+/// When a backup was taken. The manifest has only whole seconds, so the text has no fraction.
+fn time_of(manifest: &Manifest) -> String {
+    Timestamp::from_millis(manifest.taken_unix_s.saturating_mul(1_000)).to_string().replace(".000Z", "Z")
+}
+
 impl Report for BackupReport {
     fn to_text(&self, colour: bool) -> String {
         let Verified { manifest, bytes, checksum } = &self.backup;
@@ -119,7 +128,7 @@ impl Report for BackupReport {
             ("last log entry", format!("index {}, term {}", manifest.index, manifest.term)),
             ("orders", manifest.orders.to_string()),
             ("digest", manifest.digest.clone()),
-            ("taken", self.taken.to_string()),
+            ("taken", time_of(manifest)),
             ("size", format!("{bytes} bytes")),
             ("checksum", checksum.clone()),
             ("files", manifest.files.len().to_string()),
