@@ -45,5 +45,7 @@ pub mod load;
 pub mod local_cluster;
 pub mod output;
 pub mod system;
+#[cfg(test)]
+mod testing;
 
 pub use cli::main;

@@ -112,4 +112,13 @@ pub(super) mod tests {
         assert!(keys.file.as_ref().unwrap().is_rolled());
         assert_eq!(keys.repeated(3).unwrap(), [(count + 1, 1), (count + 2, count), (count + 3, count / 2)]);
     }
+
+    #[test]
+    fn keys_that_could_not_be_written_are_not_taken_for_unique() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut keys =
+            Keys { file: Ok(SpooledTempFile::new_in(0, directory.path().join("missing"))), ..Keys::default() };
+        (1..=BLOCK_ENTRIES as u64).for_each(|number| keys.add("same", number));
+        assert_eq!(keys.repeated(1).unwrap_err().kind(), io::ErrorKind::NotFound);
+    }
 }

@@ -91,15 +91,51 @@ fn steps_since(history: &History<'_>, id: ReplicaId, since: UnixMs) -> Option<Ve
 pub async fn show_progress(id: ReplicaId, replicas: &[Replica]) {
     loop {
         sleep(PROGRESS_EVERY).await;
-        let Some(leader) = overview(replicas).await.leader().map(|leader| leader.id) else { continue };
-        let raft = async |id| replicas.iter().find(|replica| replica.id == id)?.raft().await.ok();
-        let Some((own, leader)) = raft(id).await.zip(raft(leader).await) else { continue };
-        let [applied, committed, purged] =
-            [own.log.applied, leader.log.committed, leader.log.purged].map(|entry| entry.map_or(0, |it| it.index));
-        if applied < committed {
-            let snapshot =
-                if own.log.last.unwrap_or(applied) < purged { ", and is waiting for a snapshot" } else { "" };
-            print_note(&format!("replica {id} is at entry {applied} of {committed}{snapshot}"));
+        if let Some(line) = progress(id, replicas).await {
+            print_note(&line);
+        }
+    }
+}
+
+/// Says how far replica `id` is behind the leader. Returns `None` if it is not, or if that is unknown.
+async fn progress(id: ReplicaId, replicas: &[Replica]) -> Option<String> {
+    let leader = overview(replicas).await.leader()?.id;
+    let raft = async |id| replicas.iter().find(|replica| replica.id == id)?.raft().await.ok();
+    let (own, leader) = raft(id).await.zip(raft(leader).await)?;
+    let [applied, committed, purged] =
+        [own.log.applied, leader.log.committed, leader.log.purged].map(|entry| entry.map_or(0, |it| it.index));
+    let snapshot = if own.log.last.unwrap_or(applied) < purged { ", and is waiting for a snapshot" } else { "" };
+    (applied < committed).then(|| format!("replica {id} is at entry {applied} of {committed}{snapshot}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::testing::{member, replica, responding};
+
+    async fn with_log(id: ReplicaId, log: Value) -> Replica {
+        let raft = json!({
+            "role": member(id).role, "term": 5, "id": id, "cluster_id": "ours", "vote": {"for": 1, "committed": true},
+            "log": log, "membership": {"members": []}, "disk": {"log_bytes": 0, "state_bytes": 0},
+            "digest": {"number": 0, "digest": ""}, "events": [],
+        });
+        replica(id, responding("/health", member(id)).merge(responding("/admin/raft", raft))).await
+    }
+
+    #[tokio::test]
+    async fn the_progress_says_how_far_a_replica_is_behind_and_whether_it_needs_a_snapshot() {
+        let at = |index: u64| json!({"term": 5, "index": index});
+        let leader = with_log(1, json!({"last": 95, "committed": at(90), "purged": at(40), "terms": []})).await;
+        for (applied, last, expected) in [
+            (30, Some(40), Some("replica 2 is at entry 30 of 90")),
+            (30, Some(39), Some("replica 2 is at entry 30 of 90, and is waiting for a snapshot")),
+            (40, None, Some("replica 2 is at entry 40 of 90")),
+            (90, Some(90), None),
+        ] {
+            let own = with_log(2, json!({"last": last, "applied": at(applied), "terms": []})).await;
+            assert_eq!(progress(2, &[leader.clone(), own]).await.as_deref(), expected);
         }
     }
 }

@@ -93,6 +93,15 @@ pub async fn voters(mut replicas: Vec<Replica>) -> Vec<Replica> {
 /// Waits until there is a leader and all other [`voters`] have caught up with it, and says so if that takes a while. Returns the
 /// leader's id. Fails after [`OUTAGE_TIMEOUT`] without a leader or with a silent replica.
 pub async fn wait_healthy(printer: Printer, replicas: &[Replica]) -> Result<ReplicaId> {
+    wait_healthy_within(printer, replicas, OUTAGE_TIMEOUT, CATCH_UP_TIMEOUT).await
+}
+
+async fn wait_healthy_within(
+    printer: Printer,
+    replicas: &[Replica],
+    outage_max: Duration,
+    total_max: Duration,
+) -> Result<ReplicaId> {
     let waiting = async {
         let began = Instant::now();
         let mut complete_at = began;
@@ -115,7 +124,7 @@ pub async fn wait_healthy(printer: Printer, replicas: &[Replica]) -> Result<Repl
                     format!("replica {} has not caught up", laggard.id)
                 }
             };
-            if complete_at.elapsed() >= OUTAGE_TIMEOUT || began.elapsed() >= CATCH_UP_TIMEOUT {
+            if complete_at.elapsed() >= outage_max || began.elapsed() >= total_max {
                 let message = format!("the cluster is not healthy after {} s: {problem}", began.elapsed().as_secs());
                 bail!(CliError::new(Exit::Unavailable, message));
             }
@@ -173,7 +182,54 @@ pub(crate) fn reason(failure: &Failure) -> String {
 
 #[cfg(test)]
 mod tests {
+    use bazaar_protocol::api::Role;
+
     use super::*;
+    use crate::{
+        output::terminal::Format,
+        testing::{NEVER, in_time, member, replica, responding},
+    };
+
+    #[tokio::test]
+    async fn a_wait_for_a_healthy_cluster_gives_up_and_says_what_is_missing() {
+        let leader = Health { last_log_index: Some(500), applied: Some(500), ..member(1) };
+        let follower = |id, lag| Health { applied: Some(500 - lag), ..member(id) };
+        let wait = async |first: &Health, third: Option<Health>, [outage_max, total_max]: [Duration; 2]| {
+            let replicas = [
+                replica(1, responding("/health", first)).await,
+                replica(2, responding("/health", follower(2, 0))).await,
+                replica(3, third.map(|health| responding("/health", health)).unwrap_or_default()).await,
+            ];
+            in_time(wait_healthy_within(Printer::new(Format::Json, false), &replicas, outage_max, total_max)).await
+        };
+        let (outage, catch_up) = ([Duration::ZERO, NEVER], [NEVER, Duration::ZERO]);
+        assert_eq!(wait(&leader, Some(follower(3, LAG_ENTRIES_MAX)), outage).await.unwrap(), 1);
+        for (first, third, limits, problem) in [
+            (&leader, None, outage, "no response from replica 3 (status 404"),
+            (&Health { role: Role::Follower, ..member(1) }, Some(follower(3, 0)), outage, "there is no leader"),
+            (&leader, Some(follower(3, LAG_ENTRIES_MAX + 1)), catch_up, "replica 3 has not caught up"),
+            (&leader, Some(Health { leader: None, ..follower(3, 0) }), catch_up, "replica 3 has not caught up"),
+        ] {
+            let error = wait(first, third, limits).await.unwrap_err();
+            let why = error.to_string();
+            assert!(why.starts_with("the cluster is not healthy after ") && why.contains(problem), "{why}");
+            assert_eq!(Exit::of(&error), Exit::Unavailable);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_process_whose_connections_keep_breaking_is_given_up_and_may_still_run() {
+        let attempts = std::cell::Cell::new(0);
+        let ask = || {
+            attempts.set(attempts.get() + 1);
+            std::future::ready(Err::<(), _>(Failure::Broken("reset".into())))
+        };
+        let failure = in_time(settled(ask)).await.unwrap_err();
+        assert_eq!(
+            (attempts.get(), absence(&failure, false)),
+            (1 + RETRIES_MAX, Some(Absence::Silent("reset".into())))
+        );
+    }
 
     #[tokio::test]
     async fn a_process_that_was_just_killed_is_asked_again() {

@@ -178,8 +178,12 @@ impl ClusterDirectory {
     /// Acquires the lock that keeps other commands from changing the cluster, waiting up to a minute for it. Dropping
     /// the returned file releases the lock. Child processes do not inherit it.
     pub(crate) async fn lock(&self) -> Result<File> {
+        self.lock_within(LOCK_TIMEOUT).await
+    }
+
+    pub(super) async fn lock_within(&self, limit: Duration) -> Result<File> {
         let file = self.lock_file()?;
-        let deadline = Instant::now() + LOCK_TIMEOUT;
+        let deadline = Instant::now() + limit;
         let mut has_waited = false;
         loop {
             match file.try_lock() {

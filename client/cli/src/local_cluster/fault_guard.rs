@@ -67,10 +67,9 @@ impl FaultGuard {
         let result = interruptible(work).await;
         match (result, self.restore_all().await) {
             (result, Ok(())) => result,
-            (Ok(_), Err(error)) => Err(error),
-            // The work itself failed to restore a replica, so its error would duplicate the new one.
-            (Err(first), Err(error)) if first.is::<NotRestored>() => Err(error),
-            (Err(first), Err(error)) => bail!("{first:#}; {error:#}"),
+            // If the work itself failed to restore a replica, its error would duplicate the new one.
+            (Err(first), Err(error)) if !first.is::<NotRestored>() => bail!("{first:#}; {error:#}"),
+            (_, Err(error)) => Err(error),
         }
     }
 

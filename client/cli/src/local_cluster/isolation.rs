@@ -26,6 +26,10 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 impl LocalCluster {
     /// Isolates a replica from its peers.
     pub(super) async fn isolate(&self, process: &Running) -> Result<Outcome> {
+        self.isolate_within(process, CHANGE_TIMEOUT).await
+    }
+
+    pub(super) async fn isolate_within(&self, process: &Running, limit: Duration) -> Result<Outcome> {
         let name = process.label.name;
         ensure!(!process.is_paused()?, self.paused(name));
         // Signal the replica only after it has responded, which shows that it has installed its signal handler. Before
@@ -56,7 +60,7 @@ impl LocalCluster {
             }
         }
         // Wait until the replica reports that it is isolated.
-        if let Err(error) = self.wait_for(process, |health| health.isolated).await {
+        if let Err(error) = self.wait_for(process, limit, |health| health.isolated).await {
             // The signal may still take effect.
             process.heal().with_context(|| format!("{name} may be isolated"))?;
             return Err(error.context("the isolation was called off"));
@@ -96,7 +100,7 @@ impl LocalCluster {
             }
         }
         process.heal()?;
-        self.wait_for(process, |health| !health.isolated).await?;
+        self.wait_for(process, CHANGE_TIMEOUT, |health| !health.isolated).await?;
         Ok(Some(format!("reconnected {name}")))
     }
 
@@ -106,8 +110,8 @@ impl LocalCluster {
     }
 
     /// Waits until a signalled replica's health satisfies `is_reached`.
-    async fn wait_for(&self, process: &Running, is_reached: fn(&Health) -> bool) -> Result<()> {
-        let deadline = Instant::now() + CHANGE_TIMEOUT;
+    async fn wait_for(&self, process: &Running, limit: Duration, is_reached: fn(&Health) -> bool) -> Result<()> {
+        let deadline = Instant::now() + limit;
         while !self.health_of(process).await.as_ref().is_some_and(is_reached) {
             let name = process.label.name;
             ensure!(

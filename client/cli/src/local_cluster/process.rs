@@ -81,6 +81,10 @@ impl Running {
 
     /// Stops the process with SIGTERM, or with SIGKILL if that takes too long.
     pub(crate) async fn stop(&self) -> Result<()> {
+        self.stop_within(SIGNAL_TIMEOUT).await
+    }
+
+    pub(super) async fn stop_within(&self, limit: Duration) -> Result<()> {
         if !self.signal(Signal::TERM)? {
             return Ok(());
         }
@@ -89,10 +93,10 @@ impl Running {
         if self.is_paused().unwrap_or(true) {
             self.signal(Signal::CONT)?;
         }
-        if let Ok(exited) = timeout(SIGNAL_TIMEOUT, self.wait_for(ProcessState::Exited)).await {
+        if let Ok(exited) = timeout(limit, self.wait_for(ProcessState::Exited)).await {
             return exited;
         }
-        print_note(&format!("{} did not stop within {} s; killing it", self.label.name, SIGNAL_TIMEOUT.as_secs()));
+        print_note(&format!("{} did not stop within {} s; killing it", self.label.name, limit.as_secs()));
         self.kill().await
     }
 
@@ -164,7 +168,10 @@ mod tests {
         heir.env(LABEL_VARIABLE, serde_json::to_string(&label).unwrap());
         for mut command in [stranger, heir] {
             let mut child = command.arg("600").kill_on_drop(true).spawn().unwrap();
-            Running { pid: child.id().unwrap(), label: label.clone() }.stop().await.unwrap();
+            let process = Running { pid: child.id().unwrap(), label: label.clone() };
+            process.stop().await.unwrap();
+            process.pause().await.unwrap();
+            assert!(!process.is_paused().unwrap());
             child.start_kill().unwrap();
             assert_eq!(child.wait().await.unwrap().signal(), Some(Signal::KILL.as_raw()));
         }

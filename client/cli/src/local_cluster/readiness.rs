@@ -53,6 +53,10 @@ impl LocalCluster {
     /// # Errors
     /// If the process exits, has an invalid certificate, or is still not ready after [`READY_TIMEOUT`].
     pub(crate) async fn wait_ready(&self, name: Name, config: &ClusterConfig, is_new: bool) -> Result<()> {
+        self.wait_ready_within(name, config, is_new, READY_TIMEOUT).await
+    }
+
+    async fn wait_ready_within(&self, name: Name, config: &ClusterConfig, is_new: bool, limit: Duration) -> Result<()> {
         let started = Instant::now();
         while !self.is_paused(name) {
             let (listener, Err(failure)) = self.probe(name, config).await? else { break };
@@ -63,9 +67,9 @@ impl LocalCluster {
                     bail!(did_not_start(name, &self.directory))
                 }
                 Failure::Api(error) if self.needs_operator(name, error, started.elapsed(), is_new).await? => break,
-                _ if started.elapsed() < READY_TIMEOUT => sleep(PAUSE).await,
+                _ if started.elapsed() < limit => sleep(PAUSE).await,
                 _ => {
-                    let limit = READY_TIMEOUT.as_secs();
+                    let limit = limit.as_secs();
                     let log = self.directory.log_file(name);
                     let why = format!("{name} is not ready after {limit} s ({failure}); see {}", log.display());
                     bail!(CliError::new(Exit::Unavailable, why));
@@ -111,9 +115,13 @@ mod tests {
     use bazaar_protocol::api::ReplicaProblem;
 
     use super::*;
-    use crate::local_cluster::{
-        Name::{Catalog, Frontend, Replica},
-        tests::{DOWN, Reply, Stage, member},
+    use crate::{
+        local_cluster::{
+            Name::{Catalog, Frontend, Replica},
+            process::Label,
+            tests::{DOWN, Reply, Stage},
+        },
+        testing::{in_time, member},
     };
 
     /// Whether a start gives up on a process that responds with `error`.
@@ -185,5 +193,20 @@ mod tests {
                 assert_eq!(gives_up, expected, "{name} of {id}");
             }
         }
+    }
+
+    #[tokio::test]
+    #[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "reads the environment of a shell")]
+    async fn a_start_gives_up_on_a_process_that_does_not_become_ready_and_names_its_log() {
+        let mut stage = Stage::new().await;
+        let config = stage.cluster.context.cluster().unwrap();
+        let listener = Listener { process: Catalog, name: "service".into(), address: config.catalog.service.clone() };
+        stage.start(Label { listeners: vec![listener], ..stage.label(Catalog) }).await;
+        let error =
+            in_time(stage.cluster.wait_ready_within(Catalog, &config, false, Duration::ZERO)).await.unwrap_err();
+        assert_eq!(Exit::of(&error), Exit::Unavailable);
+        let (why, log) = (error.to_string(), stage.cluster.data().join("log/catalog.log"));
+        assert!(why.starts_with("catalog is not ready after 0 s (status 404"), "{why}");
+        assert!(why.ends_with(&format!("); see {}", log.display())), "{why}");
     }
 }

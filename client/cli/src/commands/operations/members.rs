@@ -223,6 +223,14 @@ pub(super) struct Cluster {
     config: ClusterConfig,
     replicas: Vec<Replica>,
     printer: Printer,
+    timeouts: Timeouts,
+}
+
+/// How long to wait for a replica that is to become a member.
+struct Timeouts {
+    restart: Duration,
+    blocked: Duration,
+    catch_up: Duration,
 }
 
 impl Cluster {
@@ -230,7 +238,8 @@ impl Cluster {
     pub(super) fn new(context: &Context) -> Result<Self> {
         let config = context.cluster()?;
         let replicas = Replica::all(&config, context.frontend.caller());
-        Ok(Self { config, replicas, printer: context.printer })
+        let timeouts = Timeouts { restart: CHANGE_TIMEOUT, blocked: BLOCKED_TIMEOUT, catch_up: CATCH_UP_TIMEOUT };
+        Ok(Self { config, replicas, printer: context.printer, timeouts })
     }
 
     /// Asks the leader for the members, or any replica if there is no leader.
@@ -302,7 +311,7 @@ impl Cluster {
                     tokio::time::sleep(PAUSE).await;
                 }
             };
-            let restarted = tokio::time::timeout(CHANGE_TIMEOUT, is_empty);
+            let restarted = tokio::time::timeout(self.timeouts.restart, is_empty);
             return self.printer.wait_for(&format!("replica {id} to restart"), restarted).await.map_err(|_| {
                 CliError::new(Exit::Unavailable, format!("replica {id} has not restarted; start it and try again"))
                     .into()
@@ -354,13 +363,13 @@ impl Cluster {
                     terminal::print_note(&format!("waiting: {problem}"));
                     blocked_since = Some(Instant::now());
                 }
-                (Some(problem), Some(since)) if since.elapsed() > BLOCKED_TIMEOUT => {
+                (Some(problem), Some(since)) if since.elapsed() > self.timeouts.blocked => {
                     let why = format!("{problem}; fix this, then run the command again to continue");
                     bail!(CliError::new(Exit::Unavailable, why));
                 }
                 (Some(_), Some(_)) => {}
             }
-            if began.elapsed() > CATCH_UP_TIMEOUT {
+            if began.elapsed() > self.timeouts.catch_up {
                 let why = "did not catch up within an hour and has no vote yet; run the command again to continue";
                 bail!(CliError::new(Exit::Unavailable, format!("replica {id} {why}")));
             }
@@ -433,7 +442,69 @@ fn is_retryable(failure: &Failure) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use axum::{Json, Router, routing::get};
+    use serde_json::{Value, json};
+
     use super::*;
+    use crate::{
+        output::terminal::Format,
+        testing::{NEVER, in_time, member, replica, responding},
+    };
+
+    const PATIENT: Timeouts = Timeouts { restart: NEVER, blocked: NEVER, catch_up: NEVER };
+
+    /// A route that responds to each GET and POST with this `data`.
+    fn accepting(path: &str, data: Value) -> Router {
+        let respond = async move || Json(json!({"data": data}));
+        Router::new().route(path, get(respond.clone()).post(respond))
+    }
+
+    /// A cluster that accepts every change. Replica 2 remains a distant learner with the data of another cluster.
+    async fn with_stuck_learner(problem: Option<&str>, timeouts: Timeouts) -> Cluster {
+        let learner = json!({
+            "id": 2, "incarnation": 7, "voter": false, "service": "", "peers": "", "admin": "",
+            "lag": LAG_ENTRIES_MAX + 1, "problem": problem,
+        });
+        let members = accepting("/admin/members", json!({"leader": 1, "members": [learner]}));
+        let restore = accepting("/admin/restore", json!({"id": 2, "cluster_id": "other"}));
+        let replicas = vec![
+            replica(1, responding("/health", member(1)).merge(members)).await,
+            replica(2, responding("/health", member(2)).merge(restore)).await,
+        ];
+        let unused = "'127.0.0.1:0'";
+        let text = format!(
+            "[catalog]\nservice = {unused}\n[[replica]]\nid = 2\nservice = {unused}\npeers = {unused}\nadmin = {unused}"
+        );
+        let config = ClusterConfig::parse(&text).unwrap();
+        Cluster { config, replicas, printer: Printer::new(Format::Json, false), timeouts }
+    }
+
+    #[tokio::test]
+    async fn an_addition_gives_up_on_a_learner_that_is_blocked_or_too_slow() {
+        for (problem, timeouts, expected) in [
+            (
+                Some("its disk is full"),
+                Timeouts { blocked: Duration::ZERO, ..PATIENT },
+                "its disk is full; fix this, then run the command again to continue",
+            ),
+            (
+                None,
+                Timeouts { catch_up: Duration::ZERO, ..PATIENT },
+                "replica 2 did not catch up within an hour and has no vote yet; run the command again to continue",
+            ),
+        ] {
+            let error = in_time(with_stuck_learner(problem, timeouts).await.add(2, "added")).await.unwrap_err();
+            assert_eq!((error.to_string().as_str(), Exit::of(&error)), (expected, Exit::Unavailable));
+        }
+    }
+
+    #[tokio::test]
+    async fn a_replacement_gives_up_on_a_replica_that_does_not_restart_after_setting_its_data_aside() {
+        let cluster = with_stuck_learner(None, Timeouts { restart: Duration::ZERO, ..PATIENT }).await;
+        let error = in_time(cluster.must_be_joining(2, "other".parse().ok())).await.unwrap_err();
+        let expected = "replica 2 has not restarted; start it and try again";
+        assert_eq!((error.to_string().as_str(), Exit::of(&error)), (expected, Exit::Unavailable));
+    }
 
     #[test]
     fn a_lost_request_is_retried_but_not_one_that_reached_another_service() {

@@ -5,6 +5,7 @@ use std::{
     os::unix::fs::{PermissionsExt, symlink},
     path::Path,
     pin::pin,
+    time::Duration,
 };
 
 use futures::poll;
@@ -13,7 +14,8 @@ use tempfile::TempDir;
 use super::Stage;
 use crate::{
     local_cluster::{ClusterDirectory, Name, credentials::Credentials, process::Label},
-    output::hint,
+    output::{exit::Exit, hint},
+    testing::in_time,
 };
 
 /// A data directory with these empty files.
@@ -137,6 +139,15 @@ async fn a_command_that_has_waited_for_the_lock_of_an_unmade_directory_makes_it_
     assert!(directory.exists().unwrap() && directory.is_locked().unwrap());
     second.unlock().unwrap();
     assert!(!directory.is_locked().unwrap());
+}
+
+#[tokio::test]
+async fn a_command_gives_up_on_a_lock_that_is_not_released() {
+    let (_root, directory) = with_files(&[]);
+    let _lock = directory.make_and_lock().await.unwrap();
+    let error = in_time(directory.lock_within(Duration::ZERO)).await.unwrap_err();
+    let expected = format!("another command is using the cluster in {}; try again later", directory.path.display());
+    assert_eq!((error.to_string(), Exit::of(&error)), (expected, Exit::Unavailable));
 }
 
 #[test]

@@ -1,14 +1,15 @@
 //! Which process gets which signal.
 
-use std::{fs, pin::pin, task::Poll};
+use std::{fs, os::unix::process::ExitStatusExt, pin::pin, task::Poll, time::Duration};
 
 use bazaar_protocol::{
     ErrorKind,
     api::{Health, Role},
 };
 use futures::poll;
+use rustix::process::Signal;
 
-use super::{DOWN, Reply, Stage, member};
+use super::{DOWN, Reply, Stage};
 use crate::{
     api::election::now,
     local_cluster::{
@@ -17,6 +18,7 @@ use crate::{
         fault_guard::FaultGuard,
     },
     output::{exit::Exit, hint},
+    testing::{in_time, member},
 };
 
 const REPLICAS: [Name; 3] = [Replica(1), Replica(2), Replica(3)];
@@ -105,6 +107,17 @@ async fn a_replica_is_isolated_only_if_it_can_confirm_that() {
     assert!((before..=now()).contains(&outcome.at));
     assert!(stage.cluster.overview().await.unwrap().health(2).unwrap().isolated, "it has not waited");
     assert_eq!(faults(&stage).await, ["replica-2 isolated"]);
+}
+
+#[tokio::test]
+#[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "reads the environment of a shell")]
+async fn an_isolation_that_is_not_confirmed_is_undone() {
+    let stage = Stage::with(&[Replica(2)]).await;
+    let error = in_time(stage.cluster.isolate_within(&stage.process(Replica(2)), Duration::ZERO)).await.unwrap_err();
+    let status = hint::command("cluster status");
+    let expected = format!("the isolation was called off: replica-2 did not respond to the signal; see: {status}");
+    assert_eq!(format!("{error:#}"), expected);
+    assert_eq!(faults(&stage).await, ["replica-2 healed", "replica-2 isolated"]);
 }
 
 #[tokio::test]
@@ -220,6 +233,16 @@ async fn a_stop_sends_no_sigcont_to_a_process_that_is_awake() {
     drop(stage.children[0].stdin.take());
     stop.await.unwrap();
     assert!(stage.signals().is_empty());
+}
+
+#[tokio::test]
+#[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "reads the environment of a shell")]
+async fn a_process_that_does_not_stop_in_time_is_killed() {
+    let mut stage = Stage::new().await;
+    let process = stage.start_script(stage.label(Replica(1)), "trap '' TERM; echo; read line; :").await;
+    in_time(process.stop_within(Duration::ZERO)).await.unwrap();
+    let status = stage.children[0].try_wait().unwrap().expect("it still runs");
+    assert_eq!(status.signal(), Some(Signal::KILL.as_raw()));
 }
 
 #[test]

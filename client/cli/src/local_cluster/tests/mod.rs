@@ -14,10 +14,7 @@ use std::{
 };
 
 use axum::{Json, Router, http::StatusCode, routing::get};
-use bazaar_protocol::{
-    ApiError, ErrorKind, ReplicaId,
-    api::{Health, Role, ServiceAddress},
-};
+use bazaar_protocol::{ApiError, ErrorKind, ReplicaId, api::Health};
 use bazaar_runtime::process::start::LABEL_VARIABLE;
 use parking_lot::Mutex;
 use serde_json::json;
@@ -26,10 +23,11 @@ use tokio::{
     io::AsyncReadExt,
     net::TcpListener,
     process::{Child, Command},
+    signal::unix::{SignalKind, signal},
 };
 
 use super::{ClusterDirectory, LocalCluster, Name, Running, process::Label};
-use crate::context::Context;
+use crate::{context::Context, testing::member};
 
 /// Appends the signals that it gets to the file `$1`. It ends with its standard input at the latest.
 const STAND_IN: &str = r#"
@@ -45,13 +43,6 @@ while wait $!; [ $? -gt 128 ]; do :; done"#;
 pub(super) type Reply = Result<Health, ErrorKind>;
 /// The reply of a replica that counts as down.
 pub(super) const DOWN: Reply = Err(ErrorKind::Internal);
-
-/// A ready member of a cluster of three, in which replica 1 leads.
-pub(super) fn member(id: ReplicaId) -> Health {
-    let voters = (1..=3).map(|id| ServiceAddress { id, service: String::new() }).collect();
-    let role = if id == 1 { Role::Leader } else { Role::Follower };
-    Health { ready: true, voters, cluster_id: Some("ours".parse().unwrap()), ..Health::new(id, role) }
-}
 
 pub(super) struct Stage {
     pub(super) cluster: LocalCluster,
@@ -136,6 +127,10 @@ impl Stage {
     }
 
     async fn start_script(&mut self, label: Label, script: &str) -> Running {
+        // A shell cannot trap a signal that it inherits as ignored. One that has a handler here starts with its default.
+        for kind in [SignalKind::user_defined1(), SignalKind::user_defined2()] {
+            drop(signal(kind).unwrap());
+        }
         let mut shell = Command::new("sh");
         shell.args(["-c", script, &label.name.to_string()]).arg(self.path("signals"));
         shell.env(LABEL_VARIABLE, serde_json::to_string(&label).unwrap()).process_group(0).kill_on_drop(true);

@@ -129,6 +129,7 @@ struct Tour<'a> {
     guard: Option<&'a FaultGuard>,
     replicas: Vec<Replica>,
     console: Console,
+    user_timeout: Duration,
     /// The stock to trade.
     stock: StockName,
     /// All orders that were acknowledged during the tour. The last chapter checks that they still exist.
@@ -160,6 +161,7 @@ pub async fn run(context: &Context, args: TourArgs) -> Result<()> {
             guard: guard.as_ref(),
             replicas,
             console: Console::new(context.printer, !args.yes),
+            user_timeout: USER_TIMEOUT,
             stock: stocks[0],
             acknowledged: Vec::new(),
             guarantees: Vec::new(),
@@ -364,11 +366,11 @@ impl Tour<'_> {
         let commands = format!("docker compose {compose} order-{id}\nsudo systemctl {systemd} bazaar-order-raft@{id}");
         self.console.output(&commands).await?;
         let replica = self.replica(id)?;
-        let deadline = Instant::now() + USER_TIMEOUT;
+        let deadline = Instant::now() + self.user_timeout;
         while replica.health().await.is_ok() != should_run {
             if Instant::now() >= deadline {
                 let state = if should_run { "is still down" } else { "is still up" };
-                let minutes = USER_TIMEOUT.as_secs() / 60;
+                let minutes = self.user_timeout.as_secs() / 60;
                 let message =
                     format!("replica {id} {state} after {minutes} minutes; start all replicas and rerun the tour");
                 bail!(CliError::new(Exit::Unavailable, message));
@@ -411,4 +413,35 @@ async fn local_cluster(context: &Context, args: &LocalArgs, replicas: &[Replica]
     let cluster = opened?;
     cluster.must_run_all(replicas).await?;
     Ok(Some(cluster))
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::Router;
+
+    use super::*;
+    use crate::testing::{in_time, member, replica, responding};
+
+    #[tokio::test]
+    async fn the_tour_gives_up_on_a_user_who_does_not_kill_or_start_a_replica() {
+        let directory = tempfile::tempdir().unwrap();
+        let context = Context::of_file(directory.path().join("cluster.toml")).unwrap();
+        let tour = Tour {
+            context: &context,
+            guard: None,
+            replicas: vec![replica(1, responding("/health", member(1))).await, replica(2, Router::new()).await],
+            console: Console::new(context.printer, false),
+            user_timeout: Duration::ZERO,
+            stock: StockName::new("lamp").unwrap(),
+            acknowledged: Vec::new(),
+            guarantees: Vec::new(),
+        };
+        for (error, state) in [
+            (in_time(tour.kill(1)).await.unwrap_err(), "replica 1 is still up"),
+            (in_time(tour.restore(2, Verb::Restart)).await.unwrap_err(), "replica 2 is still down"),
+        ] {
+            let expected = format!("{state} after 0 minutes; start all replicas and rerun the tour");
+            assert_eq!((error.to_string(), Exit::of(&error)), (expected, Exit::Unavailable));
+        }
+    }
 }

@@ -250,7 +250,7 @@ mod tests {
         http::StatusCode,
         routing::{get, post},
     };
-    use bazaar_protocol::{Address, api::Data, config::ReplicaConfig};
+    use bazaar_protocol::{api::Data, config::ReplicaConfig};
     use bazaar_runtime::{
         backup::{Archive, FORMAT, Manifest},
         storage::snapshot_dir::SnapshotDir,
@@ -258,16 +258,10 @@ mod tests {
     use bytes::Bytes;
     use futures::{StreamExt, stream};
     use parking_lot::Mutex;
-    use tokio::{net::TcpListener, sync::oneshot};
+    use tokio::sync::oneshot;
 
     use super::*;
-
-    async fn serve(routes: Router) -> Address {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = listener.local_addr().unwrap();
-        tokio::spawn(async move { axum::serve(listener, routes).await });
-        Address::from(address)
-    }
+    use crate::testing::serve;
 
     /// The response of a replica that sends these chunks, then ends the body or aborts the connection.
     async fn response(chunks: Vec<Bytes>, aborts: bool) -> Response {

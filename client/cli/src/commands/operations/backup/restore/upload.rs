@@ -48,13 +48,14 @@ pub(super) struct Backup {
 pub(super) struct Content {
     chunks: mpsc::Receiver<io::Result<Bytes>>,
     pub(super) is_pipe: bool,
+    stall_max: Duration,
 }
 
 impl Content {
     /// Reads whatever is left of a pipe. If this command exits earlier, the program that writes to the pipe fails, or
     /// even hangs, as `kubectl exec` does.
     pub(super) async fn skip_rest(mut self) {
-        while self.is_pipe && matches!(timeout(STALL_MAX, self.chunks.recv()).await, Ok(Some(Ok(_)))) {}
+        while self.is_pipe && matches!(timeout(self.stall_max, self.chunks.recv()).await, Ok(Some(Ok(_)))) {}
     }
 }
 
@@ -75,7 +76,7 @@ impl Backup {
         let id = reader.id().to_owned();
         let manifest = reader.manifest().clone();
         let is_pipe = !rest.metadata().is_ok_and(|metadata| metadata.is_file());
-        Ok(Self { id, manifest, content: Content { chunks: read_chunks(start, rest), is_pipe } })
+        Ok(Self { id, manifest, content: Content { chunks: read_chunks(start, rest), is_pipe, stall_max: STALL_MAX } })
     }
 }
 
@@ -118,18 +119,19 @@ pub(super) async fn send(content: &mut Content, replicas: Vec<(&Replica, UploadQ
 }
 
 /// Passes each chunk of `content` to all outlets that still accept it.
-async fn feed(Content { chunks, .. }: &mut Content, mut outlets: Vec<Outlet>) -> Result<()> {
+async fn feed(Content { chunks, stall_max, .. }: &mut Content, mut outlets: Vec<Outlet>) -> Result<()> {
     while !outlets.is_empty() {
-        let Some(chunk) = timeout(STALL_MAX, chunks.recv()).await.context("the input has stalled")? else { break };
+        let Some(chunk) = timeout(*stall_max, chunks.recv()).await.context("the input has stalled")? else { break };
         let chunk = chunk.context("cannot read the backup")?;
-        let sent =
-            outlets.into_iter().map(async |outlet| match timeout(STALL_MAX, outlet.chunks.send(chunk.clone())).await {
+        let sent = outlets.into_iter().map(async |outlet| {
+            match timeout(*stall_max, outlet.chunks.send(chunk.clone())).await {
                 Ok(sent) => sent.is_ok().then_some(outlet),
                 Err(_) => {
                     let _ = outlet.stalled.send(());
                     None
                 }
-            });
+            }
+        });
         outlets = join_all(sent).await.into_iter().flatten().collect();
     }
     Ok(())
@@ -152,4 +154,76 @@ fn read_chunks(start: Vec<u8>, rest: File) -> mpsc::Receiver<io::Result<Bytes>> 
         }
     });
     receiver
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{future::pending, sync::Arc};
+
+    use axum::{Router, body::Body, routing::post};
+    use bazaar_protocol::{Address, api::restore::UPLOAD_PATH, config::ReplicaConfig};
+    use bazaar_runtime::Caller;
+    use parking_lot::Mutex;
+    use tokio::net::TcpListener;
+
+    use super::*;
+    use crate::testing::{NEVER, in_time, replica};
+
+    /// A pipe that has delivered these chunks. It ends when the returned sender is dropped.
+    fn pipe(delivered: &[Bytes], stall_max: Duration) -> (mpsc::Sender<io::Result<Bytes>>, Content) {
+        let (sender, chunks) = mpsc::channel(delivered.len() + 1);
+        delivered.iter().for_each(|chunk| sender.try_send(Ok(chunk.clone())).unwrap());
+        (sender, Content { chunks, is_pipe: true, stall_max })
+    }
+
+    async fn upload(content: &mut Content, replicas: &[Replica]) -> Result<Failures> {
+        in_time(send(content, replicas.iter().map(|it| (it, UploadQuery { discard_orders: None })).collect())).await
+    }
+
+    /// A replica that neither reads an upload nor responds to it.
+    async fn stalling(id: ReplicaId) -> Replica {
+        let ignore = async |body: Body| {
+            pending::<()>().await;
+            drop(body);
+        };
+        replica(id, Router::new().route(UPLOAD_PATH, post(ignore))).await
+    }
+
+    #[tokio::test]
+    async fn a_replica_whose_connection_breaks_does_not_keep_the_backup_from_the_others() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let admin = Address::from(listener.local_addr().unwrap());
+        tokio::spawn(async move { while listener.accept().await.is_ok() {} });
+        let config = ReplicaConfig { id: 1, service: admin.clone(), peers: admin.clone(), admin };
+        let received = Arc::new(Mutex::new(Bytes::new()));
+        let stored = Arc::clone(&received);
+        let store = post(async move |body: Bytes| *stored.lock() = body);
+        let replicas =
+            [Replica::new(&config, &Caller::new()), replica(2, Router::new().route(UPLOAD_PATH, store)).await];
+
+        let chunks = Vec::from_iter((0..10 * CHUNKS_WAITING_MAX).map(|number| Bytes::from(format!("{number},"))));
+        let (_, mut content) = pipe(&chunks, NEVER);
+        let failures = upload(&mut content, &replicas).await.unwrap();
+        assert_eq!(Vec::from_iter(failures.into_keys()), [1]);
+        assert_eq!(*received.lock(), chunks.concat());
+    }
+
+    #[tokio::test]
+    async fn an_upload_gives_up_on_a_replica_that_accepts_nothing() {
+        // Far more than the buffers of a connection hold.
+        let (_, mut content) = pipe(&vec![Bytes::from(vec![0; CHUNK_BYTES]); 1_000], Duration::ZERO);
+        let failures = upload(&mut content, &[stalling(3).await]).await.unwrap();
+        assert_eq!(failures, Failures::from([(3, Failure::Timeout)]));
+    }
+
+    #[tokio::test]
+    async fn an_upload_fails_if_its_input_stalls_or_cannot_be_read() {
+        let replicas = [stalling(3).await];
+        let (input, mut content) = pipe(&[], Duration::ZERO);
+        assert_eq!(upload(&mut content, &replicas).await.unwrap_err().to_string(), "the input has stalled");
+        input.try_send(Err(io::Error::other("bad sector"))).unwrap();
+        let error = upload(&mut content, &replicas).await.unwrap_err();
+        assert_eq!(format!("{error:#}"), "cannot read the backup: bad sector");
+        in_time(content.skip_rest()).await;
+    }
 }
