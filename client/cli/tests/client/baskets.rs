@@ -156,6 +156,10 @@ async fn a_restored_cluster_shows_the_order_that_a_bare_number_now_means() {
         ended(&output, 5, "this is now order 7: bought 3 lamp at 2.50, key k; if you mean that order, run: ");
         ended(&output, 5, &format!(" return 7@c1{arguments} --url "));
     }
+    server.refuse("GET /orders/7", ErrorKind::OrderNotFound);
+    let output = server.run("return 7").await;
+    ended(&output, 5, "nothing was returned: the cluster was restored, and reuses order numbers; find the order with ");
+    ended(&output, 5, ", and return it as NUMBER@CLUSTER\n");
     server.refuse("POST /orders/7/returns", ErrorKind::ReturnLimit);
     ended(&server.run("return 7").await, 5, "error: return_limit\n");
 }

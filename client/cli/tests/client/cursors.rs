@@ -75,6 +75,26 @@ async fn a_backlog_comes_from_pages_only_if_it_exceeds_one_and_the_cursor_is_of_
 }
 
 #[tokio::test]
+async fn a_backlog_of_events_comes_from_pages_too() {
+    let server = Canned::start().await;
+    let event = |number: u64| json!({"number": number, "time": TIME, "type": "stock_changed", "changes": []});
+    server.data("GET /events", json!([event(6), event(7)]));
+    server.bodies("GET /events/stream", [stream("c1", 2_000, &[])]);
+    let printed = server.printed("orders --events --follow --after 5 --limit 2 --output json").await;
+    let cursors = printed.lines().map(|line| serde_json::from_str::<Value>(line).unwrap()["cursor"].take());
+    assert_eq!(Vec::from_iter(cursors), ["6@c1", "7@c1"]);
+}
+
+#[tokio::test]
+async fn an_account_that_fails_midway_has_no_cursor_to_continue_with() {
+    let server = Canned::start().await;
+    let positions = [json!({"name": "lamp", "quantity": 1, "held": 0})];
+    let page = json!({"data": {"id": "ann", "positions": positions}, "next_after": "lamp"});
+    server.bodies("GET /accounts/ann", [page, refusal(ErrorKind::Forbidden)]);
+    ended(&server.run("account ann").await, 5, "; the list is incomplete, so run the command again\n");
+}
+
+#[tokio::test]
 async fn a_closed_stdout_ends_the_reading_without_a_cursor() {
     let server = Canned::start().await;
     for flags in ["--all", "--follow --all"] {

@@ -277,6 +277,8 @@ async fn completions_and_manual_pages_are_available_as_text_and_json() {
     assert!(page["text"].as_str().unwrap().contains("\n.TH BAZAAR 1 "), "{page}");
     let written = json(&["man", "--dir", pages.to_str().unwrap()]).await;
     assert_eq!(written["pages"].as_array().unwrap().len(), std::fs::read_dir(&pages).unwrap().count());
+    let summary = format!("wrote {} pages to {}\n", written["pages"].as_array().unwrap().len(), pages.display());
+    assert_eq!(text(&bazaar(&fake, &["man", "--dir", pages.to_str().unwrap()]).await.stdout), summary);
     let printed = bazaar(&fake, &["completions", "zsh"]).await;
     assert!(text(&printed.stdout).starts_with("#compdef bazaar"), "{}", text(&printed.stdout));
 }
@@ -355,4 +357,14 @@ async fn a_token_goes_to_another_machine_without_tls_only_if_the_user_allows_it(
     assert!(fake.state().authorizations.is_empty());
     ended(&bazaar(&fake, &[&buy[..], &["--token", "secret", "--token-over-http"]].concat()).await, 0, "");
     assert_eq!(fake.state().authorizations, ["Bearer secret"]);
+}
+
+#[tokio::test]
+#[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "counts the open files of glibc's loader")]
+async fn a_runtime_that_cannot_start_is_an_error_in_the_selected_format() {
+    // One free descriptor is enough for the loader, but not for the runtime.
+    let line = "exec 3<&- && ulimit -n 4 && exec \"$0\" completions bash --output json";
+    let mut shell = tokio::process::Command::new("sh");
+    let output = in_time(shell.args(["-c", line, env!("CARGO_BIN_EXE_bazaar")]).kill_on_drop(true).output()).await;
+    ended(&output.unwrap(), 1, r#""message":"cannot start the runtime: Too many open files"#);
 }

@@ -195,6 +195,17 @@ async fn a_sweep_compares_a_frontend_that_has_a_cache_with_one_that_has_none() {
 }
 
 #[tokio::test]
+async fn a_sweep_that_cannot_write_a_chart_fails_but_still_prints_its_results() {
+    let directory = tempfile::tempdir().unwrap();
+    std::fs::create_dir(directory.path().join("lookup.svg")).unwrap();
+    let sweep = "sweep --stock BoarCo --clients 1 --requests 1 --repeats 1 --probs 0 --output json --out";
+    let args = Vec::from_iter(sweep.split(' ').chain(directory.path().to_str()));
+    let output = bazaar(&Fake::start().await, &args).await;
+    ended(&output, 1, "lookup.svg: Is a directory");
+    assert_eq!(serde_json::from_slice::<Value>(&output.stdout).unwrap()["requests"], 1);
+}
+
+#[tokio::test]
 async fn a_sweep_that_fails_prints_the_keys_of_its_undecided_trades() {
     let routes = Router::new().route("/orders", post(async || error(ErrorKind::Internal)));
     let (output, _) = run(&Fake::start().await.overriding(routes).await, "sweep --stock BoarCo --clients 1").await;

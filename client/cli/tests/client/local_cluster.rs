@@ -216,23 +216,26 @@ async fn a_reset_deletes_data_that_no_start_has_used_and_creates_no_directory() 
 }
 
 #[tokio::test]
-async fn a_stop_says_once_that_it_waits_for_another_command() {
-    let cluster = Stopped::new().await;
-    let lock = File::open(cluster.path("run/lock")).unwrap();
-    lock.lock().unwrap();
-    let mut stop = command(&cluster.fake, &cluster.arguments("stop"));
-    let mut child = stop.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
-    let mut lines = BufReader::new(child.stderr.take().unwrap()).lines();
-    let data = fs::canonicalize(&cluster.directory).unwrap();
-    let note = format!("waiting for another command on the cluster in {}", data.display());
-    assert_eq!(in_time(lines.next_line()).await.unwrap(), Some(note));
-    // A command that needs no lock works meanwhile.
-    ended(&cluster.run("kill 9").await, 2, "unknown replica 9");
-    lock.unlock().unwrap();
-    while let Some(line) = in_time(lines.next_line()).await.unwrap() {
-        assert!(!line.contains("another command"), "{line}");
+async fn a_stop_or_a_reset_says_once_that_it_waits_for_another_command() {
+    for words in ["stop", "reset --yes"] {
+        let cluster = Stopped::new().await;
+        let lock = File::open(cluster.path("run/lock")).unwrap();
+        lock.lock().unwrap();
+        let mut waiting = command(&cluster.fake, &cluster.arguments(words));
+        let mut child = waiting.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+        let mut lines = BufReader::new(child.stderr.take().unwrap()).lines();
+        let data = fs::canonicalize(&cluster.directory).unwrap();
+        let note = format!("waiting for another command on the cluster in {}", data.display());
+        assert_eq!(in_time(lines.next_line()).await.unwrap(), Some(note));
+        // A command that needs no lock works meanwhile.
+        ended(&cluster.run("kill 9").await, 2, "unknown replica 9");
+        assert!(cluster.log().exists(), "{words}");
+        lock.unlock().unwrap();
+        while let Some(line) = in_time(lines.next_line()).await.unwrap() {
+            assert!(!line.contains("another command"), "{line}");
+        }
+        assert!(in_time(child.wait()).await.unwrap().success());
     }
-    assert!(in_time(child.wait()).await.unwrap().success());
 }
 
 #[tokio::test]

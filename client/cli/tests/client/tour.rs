@@ -180,6 +180,13 @@ async fn the_tour_needs_three_replicas_and_a_first_trade() {
     ended(&tour(&fake.overriding(closed).await, &three, &[]).await, 1, " 3 --key tour-0' failed with exit code 4");
     assert_eq!(fake.state().keys.len(), 2, "one stock is added and removed");
 
+    let rejection = json!({"data": {"type": "rejection", "rejection": {"kind": "stock_closed", "message": "closed"}}});
+    let rejected = Router::new().route("/orders/by-key/{key}", get(async move || Json(rejection)));
+    let other = Fake::start().await;
+    let output =
+        tour(&other.overriding(rejected).await, &cluster(&other, [Router::new(), Router::new()]).await, &[]).await;
+    ended(&output, 1, "the trade with key tour-0 was rejected: ");
+
     // It never falls back on the existing stocks.
     let denying = Router::new().route("/admin/stocks", post(async || error(ErrorKind::Forbidden)));
     let three = cluster(&fake.overriding(denying).await, [Router::new(), Router::new()]).await;

@@ -1,12 +1,17 @@
 //! What `bazaar log` shows, and what it says about the rest.
 
-use std::fs::{self, File};
+use std::{
+    fs::{self, File},
+    net::Shutdown,
+    os::{fd::OwnedFd, unix::net::UnixStream},
+    process::Stdio,
+};
 
 use bazaar_protocol::ErrorKind;
 use serde_json::{Value, json};
 
 use super::scripted::{CLUSTER, OTHER_CLUSTER, Reply, Scripted, printed, unpadded, with};
-use crate::support::{ended, text, until};
+use crate::support::{ended, in_time, text, until};
 
 fn page(indexes: impl IntoIterator<Item = u64>) -> Reply {
     let entry = |index| json!({"index": index, "term": 5, "committed": true, "kind": "blank"});
@@ -36,6 +41,19 @@ async fn json_says_which_entries_are_purged() {
     cluster.replica(1).reply("GET /admin/log", [page(8..=9), page([])]);
     let output = cluster.run("log --after 2 --output json").await;
     assert_eq!(serde_json::from_slice::<Value>(&output.stdout).unwrap()["purged"], 7, "{output:?}");
+}
+
+#[tokio::test]
+async fn a_closed_stdout_ends_the_reading_without_a_cursor() {
+    let cluster = with_nine_entries().await;
+    cluster.replica(1).reply("GET /admin/log", (1..=5).map(|index| page([index])));
+    let (stdout, _reader) = UnixStream::pair().unwrap();
+    stdout.shutdown(Shutdown::Write).unwrap();
+    let mut command = cluster.command("log --after 0 --limit 5 --output csv");
+    let child = command.stdout(OwnedFd::from(stdout)).stderr(Stdio::piped()).spawn().unwrap();
+    let output = in_time(child.wait_with_output()).await.unwrap();
+    assert_eq!((output.status.code(), cluster.plain(&output.stderr).as_str()), (Some(0), ""));
+    assert_eq!(cluster.replica(1).requests("GET /admin/log").len(), 1);
 }
 
 #[tokio::test]

@@ -115,13 +115,17 @@ fn a_piped_recovery_reports_on_stderr_and_blames_tmpdir_only_for_its_own_file() 
     let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(&file, &bytes).unwrap();
     let recover = |script: &str| run_script("recover", script, "recover one --to -", ".");
-    let output = recover(&format!("cp '{}' \"$3\" && echo '{}'", file.path().display(), complete_recovery()));
+    let succeed = format!("cp '{}' \"$3\" && echo '{}'", file.path().display(), complete_recovery());
+    let output = recover(&succeed);
     ended(
         &output,
         0,
         &format!("intact\n\nrecovered 9 orders of cluster {CLUSTER} (log index 20)\n\nnothing is missing"),
     );
     assert!(output.stdout == bytes && !text(&output.stderr).contains("restore it with"), "{output:?}");
+    let output = run_script("recover", &succeed, "recover one --to - --output json", ".");
+    let report: Value = serde_json::from_str(text(&output.stderr).lines().last().unwrap()).unwrap();
+    assert_eq!((&report["orders"], output.stdout), (&json!(9), bytes));
     ended(&recover("echo \"$3 is full\" >&2; false"), 1, "error: cannot use the temporary directory (set TMPDIR): ");
     ended(&recover("echo \"$1 $2 $4\" >&2; false"), 1, "error: --piped -- one\n");
 }

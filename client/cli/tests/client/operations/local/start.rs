@@ -10,8 +10,21 @@ use tokio::net::TcpSocket;
 use super::{ALL, Local};
 use crate::{
     operations::scripted::printed,
-    support::{ended, text, until},
+    support::{ended, in_time, text, until},
 };
+
+/// Gives a frontend ports that refuse connections and pass for free, but that no other test gets.
+fn reserve_ports(local: &Local, frontend: &str) -> [TcpSocket; 2] {
+    let sockets = [(); 2].map(|()| {
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.set_reuseaddr(true).unwrap();
+        socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        socket
+    });
+    let [public, admin] = sockets.each_ref().map(|socket| socket.local_addr().unwrap());
+    local.listens(frontend, &format!("public {public}\nadmin {admin}"));
+    sockets
+}
 
 #[tokio::test]
 #[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "reads the environment of a shell")]
@@ -48,6 +61,11 @@ async fn a_start_waits_until_the_cluster_trades_and_says_where_to_find_it() {
     // The last stock of the file counts too.
     fs::write(local.scripted.path("stocks.toml"), "[[stock]]\nname = 'Last'\nprice = 1\nquantity = 1\n").unwrap();
     printed(&local.run("cluster start").await, 0, "bazaar stocks add Last");
+
+    // The catalog's variable overrides the configuration.
+    fs::write(local.scripted.path("other.toml"), "[[stock]]\nname = 'Other'\nprice = 1\nquantity = 1\n").unwrap();
+    let output = in_time(local.command("cluster start").env("BAZAAR_CATALOG_STOCKS", "other.toml").output()).await;
+    printed(&output.unwrap(), 0, "bazaar stocks add Other");
 }
 
 #[tokio::test]
@@ -96,15 +114,7 @@ async fn a_start_counts_a_running_frontend_that_no_start_has_recorded() {
 #[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "reads the environment of a shell")]
 async fn a_process_that_cannot_be_launched_is_reported_and_the_others_keep_running() {
     let mut local = Local::with(&ALL).await;
-    // These ports refuse connections and pass for free, but no other test gets them.
-    let sockets = [(); 2].map(|()| {
-        let socket = TcpSocket::new_v4().unwrap();
-        socket.set_reuseaddr(true).unwrap();
-        socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
-        socket
-    });
-    let [public, admin] = sockets.each_ref().map(|socket| socket.local_addr().unwrap());
-    local.listens("frontend-2", &format!("public {public}\nadmin {admin}"));
+    let _reserved = reserve_ports(&local, "frontend-2");
     fs::create_dir(local.data.join("log/frontend-2.log")).unwrap();
     local
         .scripted
@@ -116,6 +126,22 @@ async fn a_process_that_cannot_be_launched_is_reported_and_the_others_keep_runni
     assert!(!stderr.contains("did not start") && !stderr.contains("is not ready"), "{stderr}");
     let probe = http_client().build().unwrap().get(format!("http://{}/readyz", local.scripted.replica(3).address()));
     assert!(probe.send().await.unwrap().status().is_success(), "it has not waited for the others");
+    assert_eq!(local.alive(), [true; 5]);
+}
+
+#[tokio::test]
+#[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "reads the environment of a shell")]
+async fn a_first_start_that_cannot_launch_a_process_creates_no_cluster_and_stops_what_it_has_launched() {
+    let mut local = Local::with(&ALL).await;
+    fs::remove_file(local.data.join("bootstrapped")).unwrap();
+    let _reserved = ["frontend-2", "frontend-3"].map(|name| reserve_ports(&local, name));
+    fs::create_dir(local.data.join("log/frontend-3.log")).unwrap();
+    ended(&local.run("cluster start --frontends 3").await, 1, "error: cannot write the log");
+    assert!(local.data.join("log/frontend-2.log").exists(), "it has not launched frontend-2");
+    for file in ["run/frontend-2.pid", "bootstrapped", "frontends"] {
+        assert!(!local.data.join(file).exists(), "{file}");
+    }
+    assert!(local.scripted.replica(1).requests("GET /admin/bootstrap").is_empty());
     assert_eq!(local.alive(), [true; 5]);
 }
 
@@ -160,6 +186,23 @@ async fn a_start_renews_the_certificates_of_a_secure_cluster_only_if_it_has_some
         assert_eq!(now != earlier, renews);
         earlier = now;
     }
+}
+
+#[tokio::test]
+#[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "reads the environment of a shell")]
+async fn a_secure_restart_issues_a_missing_certificate_and_does_not_wait_after_a_failed_handshake() {
+    let mut local = Local::with(&[]).await;
+    // So this start only creates the certificates.
+    local.listens("catalog", "");
+    ended(&local.run("cluster start --secure").await, 1, "is from a different release");
+    let catalog = local.config.catalog.service.clone();
+    local.listens("catalog", &format!("service {catalog}"));
+    local.start(local.label("catalog")).await;
+    let certificate = local.data.join("cluster-credentials/catalog.pem");
+    fs::remove_file(&certificate).unwrap();
+    // Its address responds without TLS.
+    ended(&local.run("cluster restart catalog").await, 1, &format!("catalog: cannot connect to https://{catalog}: "));
+    assert!(certificate.exists());
 }
 
 #[tokio::test]

@@ -7,10 +7,14 @@ use bazaar_protocol::{
     ErrorKind,
     api::{Health, Role},
     status::events::{CaughtUp, EventDetails, RaftEvent},
+    text::shell_word,
 };
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
-use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::{
+    io::{AsyncBufReadExt, BufReader},
+    process::Command,
+};
 
 use super::{ALL, Local};
 use crate::{
@@ -61,6 +65,51 @@ async fn a_replica_that_could_not_come_back_is_not_stopped() {
     ended(&local.run("cluster kill 1").await, 1, "was deleted or moved, but its processes are still running");
     assert_eq!(local.alive(), [true; 4]);
     assert!(local.data.join("replica-2/BAZAAR").exists());
+}
+
+#[tokio::test]
+#[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "reads the environment of a shell")]
+async fn a_frontend_is_not_stopped_for_an_address_that_this_machine_lacks() {
+    let mut local = Local::with(&["frontend"]).await;
+    // It is reserved for documentation.
+    local.listens("frontend", &format!("public 192.0.2.1:7000\nadmin {}", local.config.frontend.admin));
+    let output = local.run("cluster restart frontend").await;
+    ended(&output, 1, "the public listener of frontend cannot use 192.0.2.1:7000: ");
+    ended(&output, 1, "; change the address in ");
+    assert_eq!(local.alive(), [true]);
+}
+
+#[tokio::test]
+#[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "reads the environment of a shell")]
+async fn on_a_terminal_a_fault_is_followed_by_the_command_that_undoes_it() {
+    let local = Local::with(&["replica-2", "catalog"]).await;
+    local.scripted.replica(1).reply("GET /admin/events", [Ok(json!([]))]);
+    local.scripted.replica(2).amend("GET /health", json!({"isolated": true}));
+    for (fault, verb, undo) in [
+        ("isolate 2", "reconnect", "heal"),
+        ("pause catalog", "resume", "resume catalog"),
+        ("kill catalog", "restart", "restart catalog"),
+    ] {
+        let command = local.command(&format!("cluster {fault}"));
+        let command = command.as_std();
+        let words = [command.get_program()].into_iter().chain(command.get_args());
+        let line = Vec::from_iter(words.map(|word| shell_word(word.to_str().unwrap()))).join(" ");
+        let mut script = Command::new("script");
+        script.args(["-qec", &line, "/dev/null"]).current_dir(local.scripted.path("")).stdin(Stdio::null());
+        let output = in_time(script.kill_on_drop(true).output()).await.unwrap();
+        printed(&output, 0, &format!("\n{verb} it with: "));
+        printed(&output, 0, &format!("bazaar cluster {undo} "));
+    }
+}
+
+#[tokio::test]
+#[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "reads the environment of a shell")]
+async fn a_failover_does_not_kill_the_only_voter() {
+    let mut local = Local::with(&ALL).await;
+    let voters = [json!({"id": 1, "service": local.scripted.replica(1).address()})];
+    local.scripted.replicas.iter().for_each(|it| it.amend("GET /health", json!({"voters": voters})));
+    ended(&local.run("failover").await, 1, "the cluster has only one replica; add others with ");
+    assert_eq!(local.alive(), [true; 5]);
 }
 
 #[tokio::test]
@@ -121,6 +170,29 @@ async fn a_replacement_ends_if_its_replica_exits_and_continues_once_that_is_empt
     ended(&local.run("cluster replace 2").await, 5, "membership_conflict");
     assert_eq!(changes(&local), ["check_stop", "add"]);
     assert!(local.alive()[5] && !local.data.join("replica-2.replaced-2").exists());
+}
+
+#[tokio::test]
+#[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "reads the environment of a shell")]
+async fn only_a_member_is_replaced_and_it_needs_no_data_directory() {
+    let mut local = Local::with(&ALL).await;
+    let leader = local.scripted.replica(1).clone();
+    let all = members([1, 2, 3].map(|id| local.scripted.voter(id)));
+    leader.reply("GET /admin/members", [Ok(members([1, 3].map(|id| local.scripted.voter(id))))]);
+    ended(&local.run("cluster replace 2").await, 5, "error: replica 2 is not a member; see ");
+    assert!(local.alive() == [true; 5] && changes(&local).is_empty());
+
+    leader.reply("GET /admin/members", [Ok(all.clone())]);
+    leader.reply("POST /admin/members", [Ok(all), Err(ErrorKind::MembershipConflict)]);
+    let second = local.scripted.replica(2).clone();
+    leader.on("POST /admin/members", move |_| {
+        second.amend("GET /health", json!({"role": "joining"}));
+        second.amend("GET /admin/bootstrap", json!({"incarnation": 8}));
+    });
+    let output = local.run("cluster replace 2").await;
+    ended(&output, 5, "membership_conflict");
+    assert_eq!(changes(&local), ["check_stop", "add"]);
+    assert!(!local.alive()[1] && !text(&output.stderr).contains("moved the old data"), "{output:?}");
 }
 
 #[tokio::test]
