@@ -379,6 +379,34 @@ async fn a_failover_restores_its_victim_even_after_failed_trades_or_an_interrupt
 }
 
 #[tokio::test]
+async fn a_round_of_a_failover_does_not_end_before_its_victim_has_caught_up() -> Result<()> {
+    let cluster = Local::start()?;
+    // The victim's restart needs this lock.
+    let lock = File::open(cluster.data().join("run/lock"))?;
+    lock.lock()?;
+    let failover = Running::start(&mut bazaar(&cluster, &["failover", "--victim", "follower", "--clients", "1"]))?;
+    let since_restart = || Some(failover.output("err").split_once("waiting for another command")?.1.to_owned());
+    wait_until("the victim is to be restarted", || async { since_restart() }).await?;
+    let pids = cluster.pids()?;
+    let mut names = (1..=3).map(|id| format!("replica-{id}"));
+    let victim = names.find(|name| !cluster.pid(name).is_ok_and(|pid| pids.contains(&pid))).context("no victim")?;
+    // Without its data, it restarts but never catches up.
+    fs::remove_dir_all(cluster.data().join(victim))?;
+    drop(lock);
+    let next = || async {
+        let notes = since_restart()?;
+        let has_ended = notes.contains("error: ") || !failover.output("out").is_empty();
+        (has_ended || notes.contains("waiting for a healthy cluster")).then_some(notes)
+    };
+    let notes = wait_until("the failover waits or ends", next).await?;
+    ensure!(notes.contains("waiting for a healthy cluster"), "{notes}\n{}", failover.output("out"));
+    interrupt(&failover)?;
+    let Finished { out, err, .. } = failover.finish()?;
+    ensure!(out.is_empty(), "it has reported a round: {out}\n{err}");
+    Ok(())
+}
+
+#[tokio::test]
 async fn failover_explains_how_to_restart_a_leader_that_it_cannot_restart() -> Result<()> {
     let cluster = Local::start()?;
     let processes = cluster.pids()?.len();
