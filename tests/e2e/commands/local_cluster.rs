@@ -32,7 +32,7 @@ use serde_json::Value;
 /// Three replicas, the catalog and a frontend.
 const PROCESSES: usize = 5;
 /// User id of `nobody`.
-const UNPRIVILEGED: u32 = 65_534;
+pub(super) const UNPRIVILEGED: u32 = 65_534;
 
 /// A cluster managed by `bazaar cluster`. Dropping it stops the processes.
 pub(crate) struct Local {

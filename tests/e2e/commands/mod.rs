@@ -2,6 +2,7 @@
 
 mod backup;
 mod baskets;
+mod certs;
 mod cluster_table;
 mod exports;
 mod follow;

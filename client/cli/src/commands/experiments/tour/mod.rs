@@ -418,24 +418,52 @@ async fn local_cluster(context: &Context, args: &LocalArgs, replicas: &[Replica]
 #[cfg(test)]
 mod tests {
     use axum::Router;
+    use bazaar_protocol::status::events::{CaughtUp, EventDetails, RaftEvent};
+    use serde_json::json;
 
     use super::*;
     use crate::testing::{in_time, member, replica, responding};
 
-    #[tokio::test]
-    async fn the_tour_gives_up_on_a_user_who_does_not_kill_or_start_a_replica() {
-        let directory = tempfile::tempdir().unwrap();
-        let context = Context::of_file(directory.path().join("cluster.toml")).unwrap();
-        let tour = Tour {
-            context: &context,
+    /// A tour that asks the user to kill and start the replicas, and does not wait for that.
+    fn guided(context: &Context, replicas: Vec<Replica>) -> Tour<'_> {
+        Tour {
+            context,
             guard: None,
-            replicas: vec![replica(1, responding("/health", member(1))).await, replica(2, Router::new()).await],
+            replicas,
             console: Console::new(context.printer, false),
             user_timeout: Duration::ZERO,
             stock: StockName::new("lamp").unwrap(),
             acknowledged: Vec::new(),
             guarantees: Vec::new(),
+        }
+    }
+
+    #[tokio::test]
+    async fn a_restarted_replica_has_caught_up_only_if_it_shows_the_same_digest() {
+        let directory = tempfile::tempdir().unwrap();
+        let context = Context::of_file(directory.path().join("cluster.toml")).unwrap();
+        let result = CaughtUp { leader: 1, by_snapshot: false, entries: 0, index: 0, took_ms: 0 };
+        let events = [EventDetails::Healed, EventDetails::CaughtUp { result }].map(|it| RaftEvent::new(1_000, 5, it));
+        let with_digest = async |id, digest: Option<&str>| {
+            let digest = digest.map(|it| responding("/admin/digest", json!({"number": 0, "digest": it, "orders": 0})));
+            let routes = responding("/health", member(id)).merge(responding("/admin/events", &events));
+            replica(id, routes.merge(digest.unwrap_or_default())).await
         };
+        let others = [with_digest(1, Some("ab")).await, with_digest(2, Some("ab")).await];
+        for (digest, expected) in [(Some("ab"), true), (Some("cd"), false), (None, false)] {
+            let mut tour = guided(&context, [&others[..], &[with_digest(3, digest).await]].concat());
+            in_time(tour.restart_the_replica(3)).await.unwrap();
+            let [Row { name, passed, .. }] = &tour.guarantees[..] else { panic!("{:?}", tour.guarantees) };
+            assert_eq!((name.as_str(), *passed), ("a restarted replica catches up", expected), "{digest:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn the_tour_gives_up_on_a_user_who_does_not_kill_or_start_a_replica() {
+        let directory = tempfile::tempdir().unwrap();
+        let context = Context::of_file(directory.path().join("cluster.toml")).unwrap();
+        let tour =
+            guided(&context, vec![replica(1, responding("/health", member(1))).await, replica(2, Router::new()).await]);
         for (error, state) in [
             (in_time(tour.kill(1)).await.unwrap_err(), "replica 1 is still up"),
             (in_time(tour.restore(2, Verb::Restart)).await.unwrap_err(), "replica 2 is still down"),
