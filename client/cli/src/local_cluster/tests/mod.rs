@@ -127,7 +127,7 @@ impl Stage {
     }
 
     async fn start_script(&mut self, label: Label, script: &str) -> Running {
-        // A shell cannot trap a signal that it inherits as ignored. One that has a handler here starts with its default.
+        // A shell cannot trap a signal that it inherits as ignored. With a handler here, it inherits the default.
         for kind in [SignalKind::user_defined1(), SignalKind::user_defined2()] {
             drop(signal(kind).unwrap());
         }
