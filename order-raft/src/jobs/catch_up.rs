@@ -172,10 +172,25 @@ fn since_absence(events: &[RaftEvent]) -> &[RaftEvent] {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
+
     use EventDetails::{Elected, Healed, QuorumLost, SnapshotInstalled, Truncated};
 
     use super::*;
-    use crate::node::tests::{Cluster, LEADER, in_time, scenes::run_until};
+    use crate::{
+        node::tests::{Cluster, LEADER, in_time, scenes::run_until},
+        raft::types::RaftId,
+    };
+
+    /// A job that is not running, with its own events in `directory`.
+    fn absences_of(cluster: &Cluster, directory: &tempfile::TempDir) -> Absences {
+        Absences {
+            node: cluster.node.clone(),
+            condition: cluster.replica.condition.clone(),
+            events: Arc::new(Events::open(directory.path())),
+            absent_after: watch::Sender::default(),
+        }
+    }
 
     #[test]
     fn a_catch_up_starts_at_the_last_return_or_else_at_the_first_loss_of_the_quorum() {
@@ -195,12 +210,7 @@ mod tests {
     async fn a_catch_up_counts_the_entries_that_a_follower_has_replayed_and_is_recorded_once() {
         let cluster = Cluster::start(0).await;
         let directory = tempfile::tempdir().unwrap();
-        let absences = Absences {
-            node: cluster.node.clone(),
-            condition: cluster.replica.condition.clone(),
-            events: Arc::new(Events::open(directory.path())),
-            absent_after: watch::Sender::default(),
-        };
+        let absences = absences_of(&cluster, &directory);
         let observed = async |log_end| {
             let began = Instant::now();
             let CaughtUp { leader, by_snapshot, entries, index, took_ms } = in_time(absences.observe(log_end)).await;
@@ -245,5 +255,43 @@ mod tests {
         absences.absent_after.send_replace(last - 2);
         run_until(recording, "the next catch-up is recorded", || results().len() > 1).await;
         assert_eq!(results(), [(false, 0), (false, 2)], "it counts from its own absence");
+    }
+
+    #[tokio::test]
+    async fn the_duration_leaves_out_the_wait_for_the_first_leader_but_not_a_later_silence() {
+        let mut cluster = Cluster::start(0).await;
+        let (requests, confirms) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicBool::new(false)));
+        let (counted, is_confirming) = (Arc::clone(&requests), Arc::clone(&confirms));
+        let respond = move || {
+            counted.fetch_add(1, SeqCst);
+            is_confirming.load(SeqCst)
+        };
+        let _leader = cluster.follow_leader_that(Arc::new(respond)).await;
+        cluster.stop_jobs().await;
+        let directory = tempfile::tempdir().unwrap();
+        let absences = absences_of(&cluster, &directory);
+        let leader = cluster.node.view.peers.get(RaftId::initial(1));
+        let mut observing = std::pin::pin!(absences.observe(0));
+        // Returns when the silence began and when it ended.
+        let silence = async |observing: std::pin::Pin<&mut _>| {
+            let began = Instant::now();
+            leader.set_heard_at(None);
+            let ended_early: Result<CaughtUp, _> = timeout(LOOK_EVERY / 2, observing).await;
+            assert!(ended_early.is_err(), "{ended_early:?}");
+            let ended = Instant::now();
+            leader.set_heard_at(Some(ended));
+            (began, ended)
+        };
+
+        let (_, first_heard) = silence(observing.as_mut()).await;
+        // One request may still come from the replica's own job, and only a retry shows that a failure was handled.
+        requests.store(0, SeqCst);
+        let retrying = async { panic!("{:?}", observing.as_mut().await) };
+        run_until(retrying, "the leader is asked again", || requests.load(SeqCst) > 2).await;
+        let (lost, back) = silence(observing.as_mut()).await;
+        confirms.store(true, SeqCst);
+        let took_ms = u128::from(in_time(observing).await.took_ms);
+        let bounds = (back - lost).as_millis()..=first_heard.elapsed().as_millis();
+        assert!(bounds.contains(&took_ms), "{took_ms} is not in {bounds:?}");
     }
 }

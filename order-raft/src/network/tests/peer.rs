@@ -226,3 +226,10 @@ pub(super) async fn eventually(what: &str, holds: impl Fn() -> bool) {
     };
     assert!(tokio::time::timeout(WAIT_MAX, waiting).await.is_ok(), "timed out waiting until {what}");
 }
+
+impl crate::network::peers::Peer {
+    /// Sets the time of the last append from this peer. With `None`, it does not count as a leader that is heard.
+    pub(crate) fn set_heard_at(&self, heard_at: Option<std::time::Instant>) {
+        self.state().heard_at = heard_at;
+    }
+}

@@ -142,3 +142,24 @@ async fn after_a_jump_of_its_clock_a_leader_takes_no_trade_without_a_new_reading
     assert_eq!(in_time(with_old_readings).await, Err(refusal));
     assert_eq!(cluster.replica.log.bounds(), before);
 }
+
+#[tokio::test]
+async fn a_trade_that_arrives_after_the_proposer_has_stopped_is_not_applied() {
+    let mut cluster = Cluster::start(0).await;
+    cluster.stop_jobs().await;
+    let refusal = ApiError::new(ErrorKind::NoLeader, "this replica is stopping; try again");
+    assert_eq!(in_time(cluster.node.submit(vec![buy(1)])).await, Err(refusal.with_outcome(CommitStatus::NotApplied)));
+}
+
+/// The key may have traded, so the response must not be that there is no space.
+#[tokio::test]
+async fn a_leader_without_space_decides_nothing_if_it_cannot_read_the_outcome_of_a_key() {
+    let cluster = Cluster::start(1).await;
+    cluster.release(cluster.write(vec![buy(1)]).await.log_index);
+    cluster.fill_disks(&[&cluster.followers[0]]).await;
+    cluster.fail_outcome_reads();
+    let before = cluster.replica.log.bounds();
+    let refusal = ApiError::new(ErrorKind::NoLeader, "the leader has changed or failed; try again");
+    assert_eq!(in_time(cluster.node.submit(vec![buy(1)])).await, Err(refusal.with_outcome(CommitStatus::NotApplied)));
+    assert_eq!(cluster.replica.log.bounds(), before);
+}

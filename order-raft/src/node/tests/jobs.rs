@@ -74,7 +74,7 @@ async fn a_replica_measures_the_disks_and_clocks_of_its_fastest_quorum() {
 async fn a_single_replica_records_its_changes_and_sweeps_only_when_needed() {
     let mut cluster = Cluster::start_with_version(0, FIRST).await;
     a_new_term_a_change_of_voters_and_an_own_snapshot_are_recorded_once_each(&cluster).await;
-    cluster._tasks.jobs.shutdown().await;
+    cluster.stop_jobs().await;
     a_sweep_is_proposed_only_for_an_expired_hold_and_only_if_it_can_be_stored(&cluster).await;
 }
 
@@ -134,4 +134,20 @@ async fn a_sweep_is_proposed_only_for_an_expired_hold_and_only_if_it_can_be_stor
     let time = entry_view(&log.entries(Some(before), 1).unwrap()[0], None).unwrap().time.unwrap();
     assert!((began..=node.clock.now()).contains(&time), "{time:?}");
     assert_eq!(state.cluster_version(), FIRST, "a sweep finalizes no upgrade");
+}
+
+#[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
+async fn a_replica_holds_a_reserve_in_its_data_directory_until_its_jobs_end() {
+    let mut cluster = Cluster::start(0).await;
+    let reserve = cluster.replica.data.canonicalize().unwrap().join("reserve (deleted)");
+    let is_held = || {
+        let mut open_files = std::fs::read_dir("/proc/self/fd").unwrap().flatten();
+        open_files.any(|file| file.path().read_link().is_ok_and(|target| target == reserve))
+    };
+    *cluster.replica.condition.room.lock() = Room::Exhausted;
+    wait_until("the disk is measured", || !cluster.replica.condition.is_full()).await;
+    assert!(is_held());
+    cluster.stop_jobs().await;
+    wait_until("the reserve is freed", || !is_held()).await;
 }

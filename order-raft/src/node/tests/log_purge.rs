@@ -16,9 +16,10 @@ async fn a_log_over_its_size_limit_loses_its_older_half_although_a_follower_hang
     }
     // More entries than the follower has stored, so that the older half reaches beyond its position.
     cluster.write_entries(20).await;
-    purger.start_snapshot().await.unwrap();
+    // Without a snapshot, a check purges nothing, and starts one.
+    purger.limit_log_size(&purger.view.raft_metrics()).await;
     let last = cluster.state.applied_index();
-    // The first check only ends the append that hangs. Do that one now, and leave the second to the replica.
+    // The next check only ends the append that hangs. Do that one now, and leave the second to the replica.
     wait_until("the snapshot exists", || purger.view.raft_metrics().snapshot.is_some()).await;
     purger.limit_log_size(&purger.view.raft_metrics()).await;
     wait_until("the older half is purged", || log.bounds().purged.is_some_and(|id| id.index >= last / 2)).await;

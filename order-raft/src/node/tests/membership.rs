@@ -71,6 +71,8 @@ async fn a_replica_is_not_added_if_it_is_unreachable_has_another_number_or_belon
 
     let new = Follower::start(RaftId { replica: 4, incarnation: 7 }, listen().await, &cluster.config, &cluster.empty);
     let peers = new.address.to_string();
+    let why = Caller::new().get_json::<()>(&format!("http://{closed}/admin/join"), WAIT_MAX).await.unwrap_err();
+    cluster.refuses(add(4, &peers, closed), conflict(format!("cannot add replica 4 at {closed}: {why}"))).await;
     let text = format!("cannot add replica 4 at {foreign}: replica 4 belongs to cluster other");
     cluster.refuses(add(4, &peers, &foreign), conflict(text)).await;
     let text = format!("address {willing} belongs to replica 4, not replica 5");
@@ -81,7 +83,7 @@ async fn a_replica_is_not_added_if_it_is_unreachable_has_another_number_or_belon
 }
 
 #[tokio::test]
-async fn a_learner_gets_no_vote_while_it_is_silent_or_runs_too_old_a_release() {
+async fn a_learner_gets_no_vote_while_it_is_silent_or_its_release_is_too_old_or_unknown() {
     let cluster = Cluster::start(0).await;
     let Replica { view, members, .. } = &*cluster.replica;
     let silent = cluster.start_fake(1).await;
@@ -105,11 +107,50 @@ async fn a_learner_gets_no_vote_while_it_is_silent_or_runs_too_old_a_release() {
         };
         if let Err(error) = despite_late_responses(promote).await {
             assert_eq!(error, conflict(format!("replica {id} runs too old a release for this cluster; upgrade it")));
-            return;
+            let promote = async || {
+                peer.state().status = None;
+                members.change_members(MemberChange::Promote { id }).await
+            };
+            if let Err(error) = despite_late_responses(promote).await {
+                assert_eq!(error, busy(format!("replica {id} has not reported its release yet; try again")));
+                return;
+            }
         }
         promoted.push(learner);
     }
-    panic!("every learner of the first release got a vote");
+    panic!("every learner of an old or unknown release got a vote");
+}
+
+#[tokio::test]
+async fn a_change_that_raft_refuses_says_whether_to_wait_or_to_ask_another_replica() {
+    let cluster = Cluster::with_successors().await;
+    let Replica { view, members, log, .. } = &*cluster.replica;
+    let before = log.bounds();
+    in_time(members.finish_joint_membership()).await;
+    assert_eq!(log.bounds(), before, "there is no change to finish");
+
+    let learner = cluster.start_fake(3).await;
+    let member = Member { peers: learner.address.to_string(), ..Member::default() };
+    let removal = MemberChange::Remove { id: 3 };
+    cluster.followers.iter().for_each(|follower| follower.respond_to(RespondsTo::Heartbeats));
+    let remove_meanwhile = async {
+        wait_until("the entry is appended", || view.others().any(|id| id == learner.id)).await;
+        let error = members.change_members(removal.clone()).await.unwrap_err();
+        cluster.followers.iter().for_each(|follower| follower.respond_to(RespondsTo::All));
+        error
+    };
+    let (added, error) = tokio::join!(in_time(view.raft.add_learner(learner.id, member, false)), remove_meanwhile);
+    added.unwrap();
+    // On a slow machine, the leader may have noticed the lost quorum first.
+    let is_busy = error == busy("another membership change is in progress; try again when it is done");
+    assert!(is_busy || error.kind == ErrorKind::NoQuorum, "{error}");
+
+    // Raft takes no entry once it is handing over.
+    wait_until("the leader has its quorum", || cluster.node.admit().is_ok()).await;
+    view.raft.trigger().transfer_leader(RaftId::initial(1)).await.unwrap();
+    let error = in_time(members.change_members(removal)).await.unwrap_err();
+    let text = "this replica is no longer the leader; send the request to the new leader";
+    assert_eq!((error.kind, &*error.message), (ErrorKind::NotLeader, text));
 }
 
 #[tokio::test]

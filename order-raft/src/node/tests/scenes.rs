@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use bazaar_protocol::status::events::EventDetails;
 use bazaar_runtime::{
+    ApiFailure,
     link::Dialer,
     security::tls::{self, Connector},
 };
@@ -13,7 +14,8 @@ use tokio::net::TcpSocket;
 use super::*;
 use crate::{
     network::messages::{LinkKind, PeerHello},
-    raft::{log_store::test_entries::log_id, types::Entry},
+    raft::{fault::Fault, log_store::test_entries::log_id, types::Entry},
+    state_machine::{families::OUTCOMES, store::Access},
 };
 
 /// A port that refuses connections, like that of a process that has exited. Nobody can take it while the socket exists.
@@ -43,6 +45,19 @@ impl Cluster {
         cluster.followers.iter().for_each(|follower| *follower.peers.sync_time.lock() = WAIT_MAX);
         cluster.wait_for_statuses().await;
         cluster
+    }
+
+    /// Ends the background jobs, the proposer and the peer listener. Raft keeps running.
+    pub(crate) async fn stop_jobs(&mut self) {
+        self._tasks.jobs.shutdown().await;
+    }
+
+    /// From now on, every read of a key's stored outcome fails.
+    pub(super) fn fail_outcome_reads(&self) {
+        self.state.intercept(|access| match access {
+            Access::Read { family: OUTCOMES, .. } => Err(Fault::corrupt("a bit")),
+            _ => Ok(()),
+        });
     }
 
     /// The measurements that the follower at this zero-based index reports to the leader.
@@ -148,11 +163,19 @@ impl Cluster {
 
     /// Follows a replica 1 whose log ends where this replica's does, until the result is dropped.
     pub(crate) async fn follow_idle_leader(&self) -> impl Sized + use<> {
+        self.follow_leader_that(Arc::new(|| true)).await
+    }
+
+    /// Like [`Self::follow_idle_leader`], but a request for the leader's log index fails unless it `confirms`.
+    pub(crate) async fn follow_leader_that(&self, confirms: Arc<dyn Fn() -> bool + Send + Sync>) -> impl Sized + use<> {
         let listener = listen().await;
         let leader = self.follow(&listener.local_addr().unwrap().to_string()).await;
         let last = self.state.applied_index();
         let data = serde_json::json!({"data": {"cluster_id": CLUSTER, "index": last, "last": last}});
-        let response = move || std::future::ready(axum::Json(data.clone()));
+        let response = move || {
+            let refusal = ApiFailure::new(ErrorKind::NoQuorum, "no quorum");
+            std::future::ready(if confirms() { Ok(axum::Json(data.clone())) } else { Err(refusal) })
+        };
         let routes = axum::Router::new().route("/admin/read-index", axum::routing::get(response));
         tokio::spawn(serve(listener, routes, HttpLimits::default(), CancellationToken::new()));
         leader

@@ -59,6 +59,8 @@ async fn a_transfer_ends_with_the_outcome_of_the_next_election() {
     a_transfer_fails_if_the_successor_is_far_slower_or_an_election_intervenes(&cluster).await;
     cluster.reset_transfers().await;
     a_stopping_leader_asks_a_fit_follower_that_responds_and_accepts_any_successor(&cluster).await;
+    cluster.reset_transfers().await;
+    a_transfer_fails_without_waiting_for_its_timeouts_if_raft_stops(&cluster).await;
 }
 
 async fn a_transfer_stops_trades_waits_for_the_log_and_ends_when_the_successor_leads_a_later_term(cluster: &Cluster) {
@@ -137,4 +139,15 @@ async fn a_stopping_leader_asks_a_fit_follower_that_responds_and_accepts_any_suc
     cluster.depose().await;
     assert_eq!(transfers.transfer_leadership(TransferCause::Stop).await, Ok(()), "a follower has nothing to hand over");
     assert_eq!(cluster.transfer_events()[earlier..], one_attempt);
+}
+
+async fn a_transfer_fails_without_waiting_for_its_timeouts_if_raft_stops(cluster: &Cluster) {
+    let node = &cluster.node;
+    let earlier = cluster.transfer_events().len();
+    cluster.outrun_first().await;
+    let mut transfer = pin!(node.transfers.transfer_to(cluster.followers[0].id, TransferCause::Request));
+    during(transfer.as_mut(), wait_until("the transfer starts", || cluster.transfer_events().len() > earlier)).await;
+    in_time(node.view.raft.shutdown()).await.unwrap();
+    let error = in_time(transfer).await.unwrap_err();
+    assert!(error.kind == ErrorKind::TransferFailed && error.message.contains("has not taken over"), "{error}");
 }

@@ -47,6 +47,17 @@ async fn a_count_overwrites_no_sale_and_retries_keep_their_outcomes() {
 }
 
 #[tokio::test]
+async fn a_count_that_cannot_be_checked_stays_out_of_the_log() {
+    let cluster = Cluster::start_with_version(0, FIRST).await;
+    cluster.fail_outcome_reads();
+    let before = cluster.replica.log.bounds();
+    let refusal = ApiError::new(ErrorKind::NoLeader, "the leader has changed or failed; try again");
+    let counted = in_time(cluster.node.submit(vec![count("k", 10)])).await;
+    assert_eq!(counted, Err(refusal.with_outcome(CommitStatus::NotApplied)));
+    assert_eq!(cluster.replica.log.bounds(), before);
+}
+
+#[tokio::test]
 async fn a_changed_hold_is_not_confirmed_without_its_version() {
     let cluster = Cluster::start_with_version(0, FIRST).await;
     let lines = |units| vec![trade("k", "A", Side::Buy, units).line()];
