@@ -391,7 +391,7 @@ mod tests {
     use crate::{
         metrics::tests::events_of,
         node::tests::{in_time, wait_until},
-        raft::{log_store::test_entries::log_id, types::LogCommand},
+        raft::{fault::Fault, log_store::test_entries::log_id, types::LogCommand},
         state_machine::tests::{apply, apply_now, list_many, listing, open_for_tasks},
     };
 
@@ -482,6 +482,26 @@ mod tests {
         let (mut catalog, gate) = Catalog::connect(&other, &installed).await;
         assert!(catalog.reply(4, state.checksum_at(4).unwrap()).await == ReplicaToCatalog::Inventory(inventory));
         assert_eq!(gate.catalog_exposed(), 0);
+    }
+
+    #[tokio::test]
+    async fn a_catalog_gets_the_inventory_if_its_next_changes_are_forgotten_and_loses_its_link_if_that_is_unreadable() {
+        let [(directory, state), (other, ahead)] = [open_for_tasks(), open_for_tasks()];
+        list_many(&state, 1, 1);
+        list_many(&ahead, 3, 1);
+        let (mut catalog, gate) = Catalog::connect(&directory, &state).await;
+        let checksum = state.checksum_at(1).unwrap();
+        assert!(matches!(catalog.reply(1, checksum).await, ReplicaToCatalog::Announce(_)));
+        let snapshot = other.join("sent");
+        ahead.flush_db().unwrap().checkpoint(&snapshot).unwrap();
+        state.install(&snapshot, ahead.last_applied()).unwrap();
+        assert_eq!(catalog.receive().await, ReplicaToCatalog::Inventory(ahead.inventory_snapshot().unwrap()));
+
+        state.fail(Fault::corrupt("a bit"));
+        let reply = PublishReply { applied: 1, exposed: 1, checksum, needs_inventory: true };
+        catalog.0.send(&CatalogToReplica::Published { reply, waited_for_frontends: Duration::ZERO }, None);
+        assert_eq!(in_time(catalog.0.receive()).await.map(|(message, _)| message), None);
+        assert_eq!(gate.catalog_exposed(), 1);
     }
 
     #[tokio::test]

@@ -14,12 +14,12 @@ use bazaar_runtime::{
     security::tls::{Connector, Identity},
 };
 use bazaar_shop::{Operation, codec::Extensible};
-use futures::future::join_all;
+use futures::{StreamExt, future::join_all};
 use serde_json::{Value, json};
 
 use super::{
     admin::LOG_ENTRIES_MAX,
-    backup::{CHUNK_BYTES, CHUNKS_WAITING_MAX},
+    backup::{CHUNK_BYTES, CHUNKS_WAITING_MAX, Source, respond},
     links::CALLS_IN_FLIGHT_MAX,
 };
 use crate::{
@@ -30,7 +30,7 @@ use crate::{
     state_machine::{
         families::FAMILIES,
         store::StateDb,
-        tests::{add_rows_with_late_corruption, bulky_trades, listing},
+        tests::{add_rows_with_late_corruption, bulky_trades, list_many, listing, open_for_tasks},
     },
 };
 
@@ -172,6 +172,24 @@ async fn a_state_of_many_chunks_arrives_whole_as_a_backup_and_for_a_repair() {
     let request = StateRequest { cluster_id: CLUSTER.parse().unwrap(), through: 0, bytes_max: u64::MAX };
     in_time(replacement::obtain(corrupt.path(), 1, &cluster.config, &caller, &request)).await.unwrap();
     assert!(has_all_rows(&corrupt.path().join(REPLACEMENT_DIRECTORY)));
+}
+
+#[tokio::test]
+async fn a_backup_whose_files_cannot_be_read_ends_with_an_error_and_does_not_block_the_next() {
+    let (data, state) = open_for_tasks();
+    list_many(&state, 1, 1);
+    let source = Source { state, cluster_id: CLUSTER.parse().unwrap(), replica: LEADER };
+    let start = async || respond(source.clone()).await.unwrap().into_body().into_data_stream();
+    let chunks = start().await;
+    // The sender shares this thread, so it has not opened any file yet.
+    std::fs::remove_dir_all(data.join("lent")).unwrap();
+    let chunks: Vec<_> = in_time(chunks.collect()).await;
+    assert!(matches!(&chunks[..], [Err(error)] if error.to_string().contains("No such file")), "{chunks:?}");
+
+    let chunks: Vec<_> = in_time(start().await.map(Result::unwrap).collect()).await;
+    let unpacked = SnapshotDir { path: data.join("unpacked") };
+    std::fs::create_dir(&unpacked.path).unwrap();
+    assert_eq!(read_archive(&chunks.concat()[..], |file| unpacked.create(file)).unwrap().manifest.index, 1);
 }
 
 /// Only frontends check traders' tokens.

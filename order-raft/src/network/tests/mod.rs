@@ -17,7 +17,7 @@ use bazaar_runtime::{
     security::tls::{Connector, Identity},
 };
 use bazaar_shop::{Command, codec::Extensible};
-use futures::{StreamExt, stream};
+use futures::{FutureExt, StreamExt, stream};
 use openraft::{
     RaftNetworkFactory, Snapshot,
     errors::{RPCError, ReplicationClosed, StreamingError},
@@ -306,6 +306,11 @@ async fn a_snapshot_whose_check_panics_is_not_sent() {
     assert_not_sent(|_| panic!("for the test"), "panicked").await;
 }
 
+#[tokio::test]
+async fn a_snapshot_that_is_deleted_after_its_check_is_not_sent() {
+    assert_not_sent(|path| Ok(std::fs::remove_dir_all(path)?), "cannot read the snapshot: ").await;
+}
+
 async fn assert_not_sent(check: fn(&std::path::Path) -> anyhow::Result<()>, reason: &str) {
     let peer = TestPeer::responsive();
     let server = TestServer::start(peer.clone()).await;
@@ -395,10 +400,14 @@ async fn offer(server: &TestServer) -> Link<ToPeer, Extensible<PeerStatus>> {
 /// As above, but an earlier snapshot's directory may still exist.
 async fn offer_more(server: &TestServer) -> Link<ToPeer, Extensible<PeerStatus>> {
     let connection = snapshot_connection(server).await;
+    offer_on(&connection).await;
+    connection
+}
+
+async fn offer_on(connection: &Link<ToPeer, Extensible<PeerStatus>>) {
     let files = vec![SnapshotFile { name: "file".into(), bytes: 4, crc32: crc32fast::hash(b"abcd") }];
     let offer = SnapshotOffer { vote: Vote::new_committed(3, FIRST), meta: meta(), files };
-    call(&connection, |caller| ToPeer::SnapshotBegin(Box::new(offer), caller)).await.unwrap();
-    connection
+    call(connection, |caller| ToPeer::SnapshotBegin(Box::new(offer), caller)).await.unwrap();
 }
 
 async fn snapshot_connection(server: &TestServer) -> Link<ToPeer, Extensible<PeerStatus>> {
@@ -453,6 +462,22 @@ async fn a_snapshot_with_missing_or_extra_bytes_is_rejected() {
     call(&connection, |caller| ToPeer::SnapshotChunk("abcd".into(), caller)).await.unwrap();
     let refused = call(&connection, |caller| ToPeer::SnapshotChunk("e".into(), caller)).await;
     assert_rejected(&server, &peer, refused, "more bytes than the manifest lists").await;
+}
+
+/// The sender has many chunks in flight, and the link must stay open until it has read the reason.
+#[tokio::test]
+async fn the_steps_after_a_rejected_chunk_are_ignored() {
+    let peer = TestPeer::responsive();
+    let server = TestServer::start(peer.clone()).await;
+    let connection = offer(&server).await;
+    let [refused, late] =
+        ["abcde", "abcd"].map(|chunk| call(&connection, move |caller| ToPeer::SnapshotChunk(chunk.into(), caller)));
+    let end = call(&connection, ToPeer::SnapshotEnd);
+    assert_rejected(&server, &peer, refused.await, "a chunk of 5 bytes").await;
+    // The peer handles the steps in order, so it has seen the others when it accepts this one.
+    offer_on(&connection).await;
+    assert!(late.now_or_never().is_none() && end.now_or_never().is_none());
+    assert!(peer.installed.lock().is_empty());
 }
 
 #[tokio::test]
