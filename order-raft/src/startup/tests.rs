@@ -344,6 +344,19 @@ async fn a_start_continues_after_the_repair_of_its_log_with_a_new_id_and_the_old
 }
 
 #[tokio::test]
+async fn a_log_that_turns_out_corrupt_after_a_failed_read_has_passed_is_repaired_with_the_old_state() {
+    let (replica, state) = Starting::member(Some("ours")).await;
+    list_many(&state, 2, 1);
+    drop(state);
+    fs::write(replica.data.join(LOG_DIRECTORY).join("CURRENT"), "nonsense").unwrap();
+    let stopper = Stopper::new(&replica.data, &replica.shutdown);
+    let failed_read = Some((Part::Log, replica.failed_read(true)));
+    let stores = in_time(open_stores(&replica.corrupt(), &stopper, failed_read)).await.unwrap().unwrap();
+    assert_eq!((replica.set_aside(), copies(&replica.data)), (vec![LOG_DIRECTORY], 1));
+    assert_eq!((stores.identity.rejoins, stores.state.applied_index()), (true, 2));
+}
+
+#[tokio::test]
 async fn a_state_opens_only_if_the_log_can_continue_after_it() {
     let (data, state) = open_for_tasks();
     let replica = Starting::new(data, None).await;

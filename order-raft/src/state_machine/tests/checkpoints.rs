@@ -168,3 +168,17 @@ async fn an_installed_snapshot_is_in_use_at_once_and_the_installation_outlasts_t
     drop(reader);
     assert!(!installing.join().unwrap().unwrap(), "the old state is deleted");
 }
+
+#[test]
+fn a_lost_checkpoint_that_cannot_be_replaced_yet_does_not_make_the_state_corrupt() {
+    let (directory, state) = open();
+    let lost = checkpoint_at(&state, 1);
+    fs::remove_dir_all(&lost).unwrap();
+    let obstacle = directory.path().join("snapshots/draft");
+    fs::write(&obstacle, "").unwrap();
+    let deleted = Err(Fault::corrupt(format!("the checkpoint {} was deleted", lost.display())));
+    assert_eq!(state.check_checkpoint(&lost), deleted);
+    assert_eq!((lost.exists(), state.old_corruption(), state.fault()), (false, None, None));
+    fs::remove_file(obstacle).unwrap();
+    assert_eq!([(); 2].map(|()| state.check_checkpoint(&lost)), [deleted, Ok(())]);
+}

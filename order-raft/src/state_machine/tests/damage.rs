@@ -71,6 +71,18 @@ fn a_failed_write_is_returned_and_a_system_error_stops_the_replica_even_in_old_r
 }
 
 #[test]
+fn an_expired_hold_without_its_basket_stops_the_replica_as_corrupt() {
+    let shop = Shop::new();
+    let id = shop.hold(1);
+    let db = shop.state.flush_db().unwrap();
+    db.db().delete_cf(db.family(ROWS), rows::numbered(rows::BASKET, id)).unwrap();
+    let sweep = Command { time: Timestamp::from_millis(2 * shop.now_ms), ..Command::new(Vec::<Operation>::new()) };
+    let fault = apply_now(&shop.state, &entry(3, &sweep)).unwrap_err();
+    assert!(fault.kind == FaultKind::Corrupt && fault.message.contains("the hold 1 has no basket"), "{fault}");
+    assert_eq!((shop.state.fault(), shop.state.applied_index()), (Some(fault), 2));
+}
+
+#[test]
 fn apply_reads_a_row_again_that_could_not_be_loaded() {
     readers::never_run_out_of_time();
     let shop = Shop::new();

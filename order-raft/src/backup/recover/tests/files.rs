@@ -79,6 +79,11 @@ fn a_directory_may_have_lost_its_marker_but_must_not_have_another_format() {
     let corruption = || StoppedReplica::open(&data).unwrap().corruption;
     assert_eq!(corruption(), None);
 
+    // This file may say that the log is a stale copy.
+    let reason = data.join(Part::Log.reason_file());
+    fs::create_dir(&reason).unwrap();
+    assert!(corruption().unwrap().starts_with(&format!("cannot read {}: ", reason.display())));
+
     fs::write(data.join("raft/CURRENT"), "nonsense").unwrap();
     assert!(
         corruption().unwrap().starts_with(&format!("cannot open the Raft log in {}: ", data.join("raft").display()))

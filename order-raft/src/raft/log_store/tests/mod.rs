@@ -52,6 +52,7 @@ async fn the_log_survives_a_restart() {
 
     let mut log = open(&directory);
     assert_eq!(all(&mut log).await, written);
+    assert_eq!(log.try_get_log_entries((Bound::Excluded(2), Bound::Included(4))).await.unwrap(), written[3..=4]);
     assert_eq!(log.bounds(), bounds);
     assert_eq!(log.read_vote().await.unwrap(), Some(vote));
     assert_eq!(log.read_committed().await.unwrap(), Some(log_id(1, 7)));
@@ -282,6 +283,22 @@ fn remove_entry(directory: &TempDir, index: u64) {
     db.delete_entries(&mut changes, index, index + 1);
     db.write(changes).unwrap();
     db.sync().unwrap();
+}
+
+#[tokio::test]
+async fn a_failed_write_is_fatal_and_adds_no_entry() {
+    let directory = TempDir::new().unwrap();
+    let (mut log, errors) = open_collecting_errors(&directory);
+    append(&mut log, [blank(1, 0)]).await;
+    // RocksDB refuses all writes once it has failed to create a table file, which gets one of these names.
+    for number in 1..100 {
+        std::fs::create_dir(path(&directory).join(format!("{number:06}.sst"))).ok();
+    }
+    log.db.save_memory().unwrap_err();
+    let fault = Fault::from(log.append([blank(1, 1)], IOFlushed::noop()).await.unwrap_err());
+    let what = format!("cannot write the Raft log in {}: ", path(&directory).display());
+    assert!(fault.kind == crate::raft::fault::FaultKind::Io && fault.message.starts_with(&what), "{fault}");
+    assert_eq!((errors.lock().clone(), log.bounds().last), (vec![fault], Some(log_id(1, 0))));
 }
 
 #[tokio::test]
