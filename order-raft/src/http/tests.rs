@@ -13,7 +13,7 @@ use bazaar_runtime::{
     link::{Dialer, Link},
     security::tls::{Connector, Identity},
 };
-use bazaar_shop::{Operation, codec::Extensible};
+use bazaar_shop::{Operation, codec::Extensible, operation::NewBasket};
 use futures::{StreamExt, future::join_all};
 use serde_json::{Value, json};
 
@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{
     backup::replacement::{self, StateRequest},
-    node::tests::{CLUSTER, Cluster, LEADER, WAIT_MAX, buy, in_time, order_numbers, wait_until},
+    node::tests::{CLUSTER, Cluster, LEADER, WAIT_MAX, buy, hold, in_time, order_numbers, wait_until},
     raft::data_dir::REPLACEMENT_DIRECTORY,
     snapshot_dir::SnapshotDir,
     state_machine::{
@@ -118,6 +118,12 @@ async fn the_largest_calls_are_served_in_full_and_larger_ones_are_refused() {
     for wrong in [0, BATCH_TRADES_MAX + 1] {
         assert_eq!(submit(wrong).await, invalid(format!("send 1 to {BATCH_TRADES_MAX} trades at a time")));
     }
+    // Each line of a basket counts as a trade.
+    let Operation::Basket(basket) = hold(1) else { panic!("a hold is a basket") };
+    let two_lines = Operation::Basket(NewBasket { lines: basket.lines.repeat(2), ..basket });
+    let heavy = (1..BATCH_TRADES_MAX).map(buy).chain([two_lines]).collect();
+    let refused = in_time(link.call(|caller| ToReplica::Submit(heavy, caller), None)).await.unwrap();
+    assert_eq!(refused.map_err(reason), invalid(format!("send 1 to {BATCH_TRADES_MAX} trades at a time")));
     assert_eq!(submit(BATCH_TRADES_MAX).await, Ok(Vec::from_iter(1..=BATCH_TRADES_MAX as u64)));
 
     let read = async |count: u64| {
@@ -175,11 +181,16 @@ async fn a_state_of_many_chunks_arrives_whole_as_a_backup_and_for_a_repair() {
 }
 
 #[tokio::test]
-async fn a_backup_whose_files_cannot_be_read_ends_with_an_error_and_does_not_block_the_next() {
+async fn one_backup_runs_at_a_time_and_one_whose_files_cannot_be_read_ends_with_an_error() {
     let (data, state) = open_for_tasks();
     list_many(&state, 1, 1);
     let source = Source { state, cluster_id: CLUSTER.parse().unwrap(), replica: LEADER };
     let start = async || respond(source.clone()).await.unwrap().into_body().into_data_stream();
+    let in_progress = source.state.temporary_checkpoint().unwrap();
+    let error = respond(source.clone()).await.unwrap_err().0;
+    assert!(error.kind == ErrorKind::Overloaded && error.message.contains("another backup of this replica"), "{error}");
+    drop(in_progress);
+
     let chunks = start().await;
     // The sender shares this thread, so it has not opened any file yet.
     std::fs::remove_dir_all(data.join("lent")).unwrap();
@@ -288,6 +299,16 @@ async fn requests_and_versions_of_another_cluster_are_refused_and_say_nothing_ab
 }
 
 #[tokio::test]
+async fn a_ping_names_the_replica_and_its_service_port_on_both_listeners() {
+    let cluster = Cluster::start(0).await;
+    let own = cluster.config.replica(LEADER).unwrap();
+    for address in [&own.service, &own.admin] {
+        let ping: Value = Caller::new().get_json(&format!("http://{address}/ping"), WAIT_MAX).await.unwrap();
+        assert_eq!(ping, json!({"alive order server": LEADER, "port": own.service.port()}));
+    }
+}
+
+#[tokio::test]
 async fn a_member_joins_no_other_cluster() {
     let cluster = Cluster::start(0).await;
     let join = |id: &str| Caller::new().post(url(&cluster, "/admin/join")).json(&json!({"cluster_id": id}));
@@ -374,5 +395,6 @@ async fn a_replica_that_has_agreed_to_a_switch_takes_no_other_until_it_restarts(
         Caller::new().post_json(&url(&cluster, "/admin/restore"), &request, WAIT_MAX).await
     };
     switch().await.unwrap();
-    assert!(matches!(switch().await, Err(CallError::Api(error)) if error.kind == ErrorKind::Overloaded));
+    let Err(CallError::Api(error)) = switch().await else { panic!("the second switch is not refused") };
+    assert!(error.kind == ErrorKind::Overloaded && error.message.contains("busy with another restore"), "{error}");
 }

@@ -185,21 +185,27 @@ async fn a_replica_gives_up_a_corrupt_log_and_also_a_state_that_may_be_of_anothe
 
 #[tokio::test]
 async fn a_replica_with_a_corrupt_log_offers_its_state_while_it_waits() {
-    let (replica, state) = Starting::member(None).await;
-    list_many(&state, 2, 1);
-    drop(state);
-    record_fault(&replica.data, Part::Log, &Fault::corrupt("why")).unwrap();
-    let stopper = Stopper::new(&replica.data, &replica.shutdown);
-    let fetching = async {
-        let request = StateRequest { cluster_id: "ours".parse().unwrap(), through: 2, bytes_max: u64::MAX };
-        let response = Caller::new().post_for_stream(&replica.url(STATE_PATH), &request).await.unwrap();
-        let archive = response.bytes().await.unwrap();
-        replica.shutdown.cancel();
-        Reader::open(&archive[..]).unwrap().manifest().clone()
-    };
-    let (stores, manifest) = in_time(join(open_stores(&replica.corrupt(), &stopper, None), fetching)).await;
-    assert!(stores.unwrap().is_none());
-    assert_eq!((&*manifest.cluster_id, manifest.replica, manifest.index), ("ours", 1, 2));
+    // A failed read that has passed costs one round, and only the next one finds the corruption.
+    for has_failed_read in [false, true] {
+        let (replica, state) = Starting::member(None).await;
+        list_many(&state, 2, 1);
+        drop(state);
+        fs::write(replica.data.join(LOG_DIRECTORY).join("CURRENT"), "nonsense").unwrap();
+        let failed_read = has_failed_read.then(|| (Part::Log, replica.failed_read(true)));
+        let stopper = Stopper::new(&replica.data, &replica.shutdown);
+        let fetching = async {
+            let (fault, _) = replica.explanation().await;
+            assert!(fault.starts_with("cannot open the Raft log"), "{fault}");
+            let request = StateRequest { cluster_id: "ours".parse().unwrap(), through: 2, bytes_max: u64::MAX };
+            let response = Caller::new().post_for_stream(&replica.url(STATE_PATH), &request).await.unwrap();
+            let archive = response.bytes().await.unwrap();
+            replica.shutdown.cancel();
+            Reader::open(&archive[..]).unwrap().manifest().clone()
+        };
+        let (stores, manifest) = in_time(join(open_stores(&replica.corrupt(), &stopper, failed_read), fetching)).await;
+        assert!(stores.unwrap().is_none());
+        assert_eq!((&*manifest.cluster_id, manifest.replica, manifest.index), ("ours", 1, 2));
+    }
 }
 
 #[tokio::test]
@@ -341,19 +347,6 @@ async fn a_start_continues_after_the_repair_of_its_log_with_a_new_id_and_the_old
     assert!(id.replica == OWN.replica && id != OWN, "{id}");
     assert_eq!(stores.log.owner().unwrap(), Some(LogOwner { cluster_id: "ours".parse().unwrap(), id }));
     assert_eq!((stores.state.applied_index(), stores.log.bounds().purged), (2, Some(log_id(1, 2))));
-}
-
-#[tokio::test]
-async fn a_log_that_turns_out_corrupt_after_a_failed_read_has_passed_is_repaired_with_the_old_state() {
-    let (replica, state) = Starting::member(Some("ours")).await;
-    list_many(&state, 2, 1);
-    drop(state);
-    fs::write(replica.data.join(LOG_DIRECTORY).join("CURRENT"), "nonsense").unwrap();
-    let stopper = Stopper::new(&replica.data, &replica.shutdown);
-    let failed_read = Some((Part::Log, replica.failed_read(true)));
-    let stores = in_time(open_stores(&replica.corrupt(), &stopper, failed_read)).await.unwrap().unwrap();
-    assert_eq!((replica.set_aside(), copies(&replica.data)), (vec![LOG_DIRECTORY], 1));
-    assert_eq!((stores.identity.rejoins, stores.state.applied_index()), (true, 2));
 }
 
 #[tokio::test]

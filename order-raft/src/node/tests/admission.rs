@@ -4,12 +4,13 @@ use std::{future::poll_fn, pin::pin, task::Poll};
 
 use bazaar_protocol::{internal::ClientHello, query::OrderByNumber, status::events::TransferCause};
 use bazaar_runtime::{
+    CallError,
     link::Dialer,
     security::tls::{self, Connector},
 };
 use bazaar_shop::operation::NewBasket;
 
-use super::*;
+use super::{quorum::despite_late_responses, *};
 use crate::state_machine::tests::key;
 
 /// The state machine assumes valid operations, so an invalid one in the log could stop every replica.
@@ -63,12 +64,20 @@ async fn a_leader_that_transfers_leadership_gives_no_trade_read_lease_or_backup_
     let text = "the leader is transferring its leadership to replica 1; try again";
     let refusal = ApiError::new(ErrorKind::NoLeader, text).with_leader(Some(1));
     assert_eq!(node.query(OrderByNumber(1)).await, Err(refusal.clone()));
+    let url = format!("http://{}/readyz", cluster.config.replica(LEADER).unwrap().service);
+    let Err(CallError::Api(unready)) = Caller::new().get_json::<()>(&url, WAIT_MAX).await else {
+        panic!("it is ready")
+    };
+    assert_eq!((unready.kind, &*unready.message, unready.outcome), (ErrorKind::NoLeader, text, None));
     assert_eq!(node.submit(vec![buy(2)]).await, Err(refusal.with_outcome(CommitStatus::NotApplied)));
     assert_eq!(grant(node, node.view.peers.clock.now()), None);
     let url = format!("http://{}/admin/backup", cluster.config.replica(LEADER).unwrap().admin);
     let backup = Caller::new().post(url).send().await.unwrap();
     assert_eq!(backup.status(), 503);
     assert!(backup.text().await.unwrap().contains(text));
+    let second = async || node.transfers.transfer_to(cluster.followers[1].id, TransferCause::Request).await;
+    let text = "replica 2 cannot take over: another leadership transfer is in progress";
+    assert_eq!(despite_late_responses(second).await, Err(ApiError::new(ErrorKind::TransferFailed, text)));
 
     drop(transfer);
     assert_eq!(order_numbers(&in_time(node.submit(vec![buy(3)])).await.unwrap().decisions), [2]);

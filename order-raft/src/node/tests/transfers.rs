@@ -2,7 +2,10 @@
 
 use std::pin::pin;
 
-use bazaar_protocol::status::events::{EventDetails, TransferCause};
+use bazaar_protocol::{
+    api::MemberChange,
+    status::events::{EventDetails, TransferCause},
+};
 use futures::poll;
 
 use super::*;
@@ -59,6 +62,8 @@ async fn a_transfer_ends_with_the_outcome_of_the_next_election() {
     a_transfer_fails_if_the_successor_is_far_slower_or_an_election_intervenes(&cluster).await;
     cluster.reset_transfers().await;
     a_stopping_leader_asks_a_fit_follower_that_responds_and_accepts_any_successor(&cluster).await;
+    cluster.reset_transfers().await;
+    a_leader_that_is_to_be_removed_only_hands_over(&cluster).await;
     cluster.reset_transfers().await;
     a_transfer_fails_without_waiting_for_its_timeouts_if_raft_stops(&cluster).await;
 }
@@ -139,6 +144,16 @@ async fn a_stopping_leader_asks_a_fit_follower_that_responds_and_accepts_any_suc
     cluster.depose().await;
     assert_eq!(transfers.transfer_leadership(TransferCause::Stop).await, Ok(()), "a follower has nothing to hand over");
     assert_eq!(cluster.transfer_events()[earlier..], one_attempt);
+}
+
+async fn a_leader_that_is_to_be_removed_only_hands_over(cluster: &Cluster) {
+    let before = cluster.replica.log.bounds();
+    cluster.claim_term(1, cluster.node.status().term + 1);
+    cluster.wait_for_statuses().await;
+    let error = cluster.change(MemberChange::Remove { id: LEADER }).await.unwrap_err();
+    let text = "replica 9 transferred its leadership; send the request to the new leader";
+    assert_eq!((error.kind, &*error.message), (ErrorKind::NotLeader, text));
+    assert_eq!(cluster.replica.log.bounds(), before);
 }
 
 async fn a_transfer_fails_without_waiting_for_its_timeouts_if_raft_stops(cluster: &Cluster) {
