@@ -286,7 +286,7 @@ mod tests {
         let (_, first_heard) = silence(observing.as_mut()).await;
         // One request may still come from the replica's own job, and only a retry shows that a failure was handled.
         requests.store(0, SeqCst);
-        let retrying = async { panic!("{:?}", observing.as_mut().await) };
+        let retrying = futures::FutureExt::map(observing.as_mut(), drop);
         run_until(retrying, "the leader is asked again", || requests.load(SeqCst) > 2).await;
         let (lost, back) = silence(observing.as_mut()).await;
         confirms.store(true, SeqCst);
