@@ -37,6 +37,7 @@ async fn reading_all_stocks_leaves_the_thread_of_heartbeats_and_leases_free() ->
         wait_until(format!("{stock} is listed"), || async { cluster.stock(&stock).await.ok() }).await?;
     }
     cluster.wait_all_ready().await?;
+    cluster.wait_status(&format!("{STOCKS_MAX} of at most {STOCKS_MAX} stocks")).await?;
     let leader = cluster.leader().await?;
     for (name, url) in [
         (Name::Replica(leader), format!("{}/admin/inventory", cluster.admin_url(leader))),

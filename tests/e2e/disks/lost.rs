@@ -1,12 +1,13 @@
 //! Data directories that are incomplete, missing, stale or from another cluster.
 
-use std::{fs, path::PathBuf};
+use std::{fs, path::PathBuf, process::Command};
 
 use anyhow::{Context, Result, ensure};
 use bazaar_harness::{
     Cluster, Name,
     cluster::REPLICAS,
     faults::disk::copy_directory,
+    process::binary,
     refusal::{check_error, check_reason},
     wait_until,
 };
@@ -212,6 +213,15 @@ async fn a_directory_of_a_newer_format_is_refused() -> Result<()> {
     DataDir::write_marker(&cluster.data(Name::Replica(id)), "order-replica", 9999)?;
     let error = refusal(&mut cluster, id).await?;
     ensure!(error.contains("newer version (order-replica format 9999"), "{error}");
+    let check = || {
+        let (program, arguments) = cluster.arguments(Name::Replica(id));
+        Command::new(binary(program)).args(arguments).arg("--check").output()
+    };
+    let checked = check()?;
+    ensure!(!checked.status.success() && String::from_utf8_lossy(&checked.stderr).contains("9999"), "{checked:?}");
+    // A start would write a lost marker again, so the check accepts that.
+    fs::remove_file(&marker)?;
+    ensure!(check()?.status.success() && !marker.exists());
     let records = trade(&cluster, "50").await?;
     check_the_rest(&cluster, &records).await?;
     fs::write(&marker, found)?;

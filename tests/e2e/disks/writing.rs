@@ -61,6 +61,9 @@ async fn a_leader_with_a_full_disk_transfers_leadership_and_stays_up() -> Result
     cluster.transfer(1).await?;
     let ballast = disks[0].fill()?;
     cluster.wait_role(1, "follower").await?;
+    // The reserve is an eighth of the disk.
+    let free = disks[0].free_bytes()?;
+    ensure!(free > 4 << 20, "the replica has not released its reserve: {free} bytes are free");
     let records = trade(&cluster, "50").await?;
     cluster.wait_status("Warning from replica 1: only").await?;
     let status = cluster.wait_status("replica 1's disk is full").await?;

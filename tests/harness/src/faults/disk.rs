@@ -25,13 +25,18 @@ impl SmallDisk {
         Ok(Self(directory.to_owned()))
     }
 
+    /// The space that is neither written nor reserved.
+    pub fn free_bytes(&self) -> Result<u64> {
+        let disk = rustix::fs::statvfs(&self.0)?;
+        Ok(disk.f_bavail * disk.f_frsize)
+    }
+
     /// Writes a file that fills the currently free space. A replica releases its reserve when it notices that. Writing
     /// until the disk is full would take the reserve too, but only on a slow machine.
     pub fn fill(&self) -> Result<Ballast> {
         let path = self.0.join("incoming").join("ballast");
         let mut file = File::create(&path)?;
-        let disk = rustix::fs::statvfs(&self.0)?;
-        match io::copy(&mut io::repeat(0).take(disk.f_bavail * disk.f_frsize), &mut file) {
+        match io::copy(&mut io::repeat(0).take(self.free_bytes()?), &mut file) {
             Err(error) if error.kind() != ErrorKind::StorageFull => bail!("cannot fill the disk: {error}"),
             _ => Ok(Ballast { path }),
         }
