@@ -157,7 +157,7 @@ pub(super) async fn upgrade(
 
 #[cfg(test)]
 mod tests {
-    use std::time::Instant;
+    use std::time::{Duration, Instant};
 
     use bazaar_protocol::internal::ClientHello;
     use tokio::{
@@ -167,7 +167,6 @@ mod tests {
 
     use super::*;
     use crate::{
-        client::CONNECT_TIMEOUT,
         link::{Dialer, FRAME_BYTES_MAX},
         security::tls::Connector,
         testing::wait_until,
@@ -260,7 +259,7 @@ mod tests {
         let mut upgrading = std::pin::pin!(upgrade(&mut connection, hello().request(&address)));
         let respond = async {
             let stream = respond(&listener, SWITCHING).await;
-            tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+            tokio::time::sleep(Duration::from_millis(20)).await;
             stream
         };
         let mut stream = tokio::select! {
@@ -272,8 +271,10 @@ mod tests {
         assert_eq!((upgraded.read_u8().await.unwrap(), &*cluster), (7, "a"));
     }
 
-    /// Whether a link that gets only the length of a frame waits for the rest, instead of closing.
+    /// Whether a new link that gets only the length of a frame waits for the rest, instead of closing.
     async fn awaits_frame<Out, In>(link: &Link<Out, In>) -> bool {
+        // Its tasks have not run yet. With a time in the future, silence cannot close it before they read the length.
+        link.shared.pulse.lock().heard(Instant::now() + Duration::from_hours(1));
         wait_until("the length is read", || link.partly_received_bytes() > 0 || !link.is_open()).await;
         link.partly_received_bytes() > 0
     }
@@ -281,19 +282,17 @@ mod tests {
     #[tokio::test]
     async fn a_listener_takes_frames_up_to_the_limit_of_the_protocol() {
         for (bytes, is_taken) in [(ClientHello::UP_BYTES_MAX, true), (ClientHello::UP_BYTES_MAX + 1, false)] {
-            let start = Instant::now();
-            let (response, link) = hello().accept(&"a".parse().unwrap());
             let (near, mut far) = tokio::io::duplex(4_096);
             far.write_u32(bytes.try_into().unwrap()).await.unwrap();
+            let (response, link) = hello().accept(&"a".parse().unwrap());
             assert!(response.extensions().get::<Upgrade>().unwrap().0.try_send(Box::new(near)).is_ok());
-            // A stalled machine closes any link.
-            assert!(awaits_frame(&link).await == is_taken || start.elapsed() >= CONNECT_TIMEOUT, "{bytes}");
+            assert_eq!(awaits_frame(&link).await, is_taken, "{bytes}");
         }
     }
 
     #[tokio::test]
     async fn a_dialer_takes_frames_up_to_the_limit_of_all_links() {
-        for (bytes, is_taken) in [(FRAME_BYTES_MAX, true), (FRAME_BYTES_MAX + 1, false)] {
+        let attempt = async |bytes: usize| {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let address = listener.local_addr().unwrap().to_string();
             let _server = tokio::spawn(async move {
@@ -301,14 +300,18 @@ mod tests {
                 stream.write_u32(bytes.try_into().unwrap()).await.unwrap();
                 stream
             });
-            let start = Instant::now();
             let mut dialer = Dialer::new(Connector::default(), Identity::Frontend, OWN, address);
-            let found = match dialer.dial(hello().details, None).await {
-                Ok(link) => Ok(awaits_frame(&link).await),
-                Err(error) => Err(error),
-            };
-            // A stalled machine fails any handshake.
-            assert!(found == Ok(is_taken) || start.elapsed() >= CONNECT_TIMEOUT, "{bytes}: {found:?}");
+            Ok(awaits_frame(&dialer.dial(hello().details, None).await?).await)
+        };
+        for (bytes, is_taken) in [(FRAME_BYTES_MAX, true), (FRAME_BYTES_MAX + 1, false)] {
+            // A stalled machine fails any handshake, which says nothing about the limit.
+            let mut found = Err(CallError::Timeout);
+            for _ in 0..10 {
+                if found == Err(CallError::Timeout) {
+                    found = attempt(bytes).await;
+                }
+            }
+            assert_eq!(found, Ok(is_taken), "{bytes}");
         }
     }
 }

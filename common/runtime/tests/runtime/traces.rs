@@ -1,9 +1,6 @@
 //! The spans that a collector gets for the requests of one server.
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::sync::Arc;
 
 use axum::{
     Router,
@@ -56,8 +53,8 @@ async fn requests() -> anyhow::Result<()> {
 }
 
 /// Runs the test's server with a collector, until it exits with `exit_code`. Returns its spans in the order in which
-/// they ended.
-fn collected(variables: &[(&str, &str)], exit_code: i32) -> Vec<Span> {
+/// they ended, and its log.
+fn collected(variables: &[(&str, &str)], exit_code: i32) -> (Vec<Span>, String) {
     let spans = Arc::new(Mutex::new(Vec::<Span>::new()));
     let taken = Arc::clone(&spans);
     let take = move |body: Bytes| async move {
@@ -72,7 +69,7 @@ fn collected(variables: &[(&str, &str)], exit_code: i32) -> Vec<Span> {
     let exporter = [("OTEL_EXPORTER_OTLP_ENDPOINT", url.as_str()), ("OTEL_BSP_SCHEDULE_DELAY", "10")];
     let (code, log) = run_server(&[&exporter, variables].concat());
     assert!(code == exit_code && !log.contains("cannot send traces"), "{code}: {log}");
-    std::mem::take(&mut *spans.lock())
+    (std::mem::take(&mut *spans.lock()), log)
 }
 
 /// The name of a span and that of its parent.
@@ -99,7 +96,7 @@ fn attributes(span: &Span) -> Vec<String> {
 #[test]
 fn only_clients_start_traces_and_a_span_describes_its_request() {
     define_server(async |_| requests().await);
-    let spans = collected(&[], 0);
+    let (spans, _) = collected(&[], 0);
     let expected = [["GET /livez", "the caller"], ["HTTP", "the caller"], ["call", "POST"], ["POST", ""]];
     assert_eq!(lineage(&spans), expected);
     let [probe, invented, call, failed] = &spans[..] else { unreachable!() };
@@ -123,7 +120,7 @@ fn only_clients_start_traces_and_a_span_describes_its_request() {
 fn the_propagators_decide_whether_a_client_continues_its_trace_but_not_whether_a_process_does() {
     define_server(async |_| requests().await);
     for (propagators, parent) in [("none", ""), ("baggage,tracecontext", "the caller")] {
-        let spans = collected(&[("OTEL_PROPAGATORS", propagators)], 0);
+        let (spans, _) = collected(&[("OTEL_PROPAGATORS", propagators)], 0);
         assert_eq!(lineage(&spans)[..2], [["GET /livez", "the caller"], ["HTTP", parent]]);
     }
 }
@@ -136,10 +133,11 @@ fn the_last_spans_are_sent_at_exit_even_if_the_server_has_failed() {
         Ok(())
     });
     for code in [0, 1] {
-        let start = Instant::now();
         // No batch is due for an hour.
-        let spans = collected(&[("OTEL_BSP_SCHEDULE_DELAY", "3600000"), ("EXIT_CODE", &code.to_string())], code);
-        // The flush gives up after two seconds, which a slow machine could need.
-        assert!(lineage(&spans) == [["last", ""]] || start.elapsed() >= Duration::from_secs(2), "{code}: {spans:?}");
+        let run = || collected(&[("OTEL_BSP_SCHEDULE_DELAY", "3600000"), ("EXIT_CODE", &code.to_string())], code);
+        // On a stalled machine, the flush gives up and says so.
+        let flushed = std::iter::repeat_with(run).take(10).find(|(_, log)| !log.contains("traces may be missing"));
+        let (spans, log) = flushed.expect("a flush finishes in time");
+        assert_eq!(lineage(&spans), [["last", ""]], "{code}: {log}");
     }
 }
