@@ -88,4 +88,13 @@ mod tests {
             assert_eq!(error, "expected a whole number, or NUMBER@CLUSTER", "{malformed}");
         }
     }
+
+    #[test]
+    fn a_position_is_a_string_in_json_and_is_validated() {
+        let position = ClusterNumber { number: 7, cluster: "c".parse().ok() };
+        assert_eq!(serde_json::to_string(&position).unwrap(), r#""7@c""#);
+        assert_eq!(serde_json::from_str::<ClusterNumber>(r#""7@c""#).unwrap(), position);
+        let error = serde_json::from_str::<ClusterNumber>(r#""7@""#).unwrap_err().to_string();
+        assert!(error.starts_with("expected a whole number, or NUMBER@CLUSTER"), "{error}");
+    }
 }

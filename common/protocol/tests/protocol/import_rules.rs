@@ -152,6 +152,16 @@ fn toml_is_recognized_by_its_first_line_and_can_ignore_a_field() {
 }
 
 #[test]
+fn a_toml_value_that_is_neither_text_nor_a_number_counts_as_it_is_written() {
+    let with = |field: &str| format!("[[stock]]\nname = 'A'\n{field}");
+    for is_open in [true, false] {
+        let import = import_stocks(&with(&format!("is_open = {is_open}")), &[], Purpose::Update).unwrap();
+        assert_eq!(import.stocks[0].values.open, Some(is_open));
+    }
+    assert_error(&read_as(Purpose::Update, &with("quantity = [1, 2]"), &[]), "line 3: quantity has \"[1, 2]\"");
+}
+
+#[test]
 fn a_table_whose_quantity_happens_to_be_the_sum_of_the_others_is_a_stock() {
     let table = |(name, quantity)| format!("[[stock]]\nname = '{name}'\nprice = 1\nquantity = {quantity}\n");
     let import = import_stocks(&[("A", 4), ("B", 5), ("C", 9)].map(table).concat(), &[], Purpose::Update).unwrap();

@@ -321,6 +321,7 @@ fn similar_names_that_no_spreadsheet_makes_are_accepted() {
         ("1/2/2027", "2/1/2027"),
         ("MAR-1", "MARK-1"),
         ("9:30", "9:30 PM"),
+        ("9:30", "9:30 XL"),
         ("9:30:01", "9:31"),
         ("9:01", "10:00"),
         ("1234567890123456", "1234567890123457"),
@@ -343,6 +344,21 @@ fn a_file_has_at_most_as_many_stocks_as_a_cluster() {
     for file in [csv(STOCKS_MAX + 1), csv(2 * STOCKS_MAX), "[[stock]]\n".repeat(2 * STOCKS_MAX)] {
         assert_fails(import_stocks(&file, &[]), "more than 200000 stocks");
     }
+}
+
+#[test]
+fn one_toml_array_cannot_have_more_stocks_than_a_cluster() {
+    let file = format!("stock = [{}]", "{},".repeat(STOCKS_MAX + STOCKS_MAX / 10));
+    assert_fails(import_stocks(&file, &[]), "more than 200000 stocks");
+}
+
+#[test]
+fn a_file_with_more_faulty_rows_than_a_cluster_has_stocks_is_not_read_to_its_end() {
+    let rows = STOCKS_MAX + STOCKS_MAX / 10;
+    let error = import_stocks(&format!("name,price,quantity\n{}", "A\n".repeat(rows)), &[]).unwrap_err().to_string();
+    assert!(error.starts_with("line 2: expected 3 values to match the header"), "{error}");
+    let others = error.strip_suffix(" more").and_then(|start| start.rsplit(' ').next()?.parse().ok());
+    assert!((STOCKS_MAX..=STOCKS_MAX + STOCKS_MAX / 20).contains(&others.expect(&error)), "{error}");
 }
 
 #[test]

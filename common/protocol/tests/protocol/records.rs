@@ -294,6 +294,20 @@ fn an_error_tells_the_client_the_available_quantity_or_the_price() {
 }
 
 #[test]
+fn a_rejection_at_a_limit_has_its_own_kind_and_is_not_applied() {
+    for (rejection, code, kind, reason) in [
+        (Rejection::TooManyStocks, 409, "too_many_stocks", "cannot list another stock"),
+        (Rejection::StockHeld { held: 3 }, 409, "stock_held", "cannot remove the stock: 3 on hold"),
+        (Rejection::TooManyHolds, 409, "too_many_holds", "cannot hold another basket"),
+        (Rejection::TooManyLines, 400, "invalid_request", "the hold would have more than"),
+    ] {
+        let error = ApiError::from(rejection);
+        assert_eq!((error.code, error.kind.as_str(), error.outcome), (code, kind, Some(CommitStatus::NotApplied)));
+        assert!(error.message.contains(reason), "{error}");
+    }
+}
+
+#[test]
 fn a_rejected_basket_tells_the_client_what_is_wrong_with_each_line() {
     let scarce = Rejection::InsufficientQuantity { available: 3 };
     let dear = Rejection::PriceLimit { price: Cents::new(250).unwrap() };

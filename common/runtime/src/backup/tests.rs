@@ -124,6 +124,16 @@ fn a_backup_is_an_ordinary_tar_archive_with_the_manifest_first() {
 }
 
 #[test]
+fn a_read_into_an_empty_buffer_skips_no_part_of_a_backup() {
+    let contents = Contents::from([("CURRENT".into(), b"MANIFEST-5".into())]);
+    let mut archive = Archive::new(&manifest_of(&contents), &contents).unwrap();
+    assert_eq!(archive.read(&mut []).unwrap(), 0);
+    let mut bytes = Vec::new();
+    archive.read_to_end(&mut bytes).unwrap();
+    assert!(bytes == archive_of(&contents));
+}
+
+#[test]
 fn a_reader_reports_the_checksums_in_the_archive_and_the_size_of_its_files() {
     let bytes = small();
     let mut archive = tar::Archive::new(&bytes[..]);

@@ -42,3 +42,39 @@ pub async fn consume<T: Send + 'static, E: std::error::Error + 'static>(
         Err(cancelled) => Err(cancelled.into()),
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read;
+
+    use tokio::sync::oneshot;
+
+    use super::*;
+
+    /// Sends one chunk, and then stays open.
+    fn unfinished() -> impl Stream<Item = io::Result<Bytes>> {
+        stream::iter([Ok(Bytes::from("start"))]).chain(stream::pending())
+    }
+
+    #[tokio::test]
+    async fn the_input_ends_when_its_caller_is_dropped() {
+        let (started, has_started) = oneshot::channel();
+        let (ended, rest) = oneshot::channel();
+        let caller = tokio::spawn(consume(unfinished(), move |mut input| {
+            input.read_exact(&mut [0; 2])?;
+            started.send(()).unwrap();
+            ended.send(io::read_to_string(input)).unwrap();
+            Ok(())
+        }));
+        has_started.await.unwrap();
+        caller.abort();
+        assert_eq!(rest.await.unwrap().unwrap(), "art");
+    }
+
+    #[tokio::test]
+    async fn a_panic_of_the_work_reaches_the_caller() {
+        let work = |_| -> anyhow::Result<()> { panic!("for the test") };
+        let panic = tokio::spawn(consume(unfinished(), work)).await.unwrap_err().into_panic();
+        assert_eq!(panic.downcast_ref(), Some(&"for the test"));
+    }
+}

@@ -509,6 +509,17 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_panic_in_the_task_of_one_replica_reaches_the_caller() {
+        let start = |id, _| async move {
+            assert!(id != 2, "for the test");
+            std::future::pending().await
+        };
+        let caller = tokio::spawn(async move { replicas(FRONTEND).for_each(start).await });
+        wait_until("the caller has ended", || caller.is_finished()).await;
+        assert_eq!(caller.await.unwrap_err().into_panic().downcast_ref(), Some(&"for the test"));
+    }
+
+    #[tokio::test]
     async fn a_new_link_asks_for_the_status_at_once_and_is_closed_if_it_leads_to_another_cluster() {
         let (address, mut links) = replica(1, "b").await;
         let replicas = replicas(FRONTEND);

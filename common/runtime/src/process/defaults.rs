@@ -96,4 +96,13 @@ mod tests {
             assert!(provided().is_empty());
         });
     }
+
+    #[test]
+    fn a_file_that_cannot_be_written_is_named_with_a_way_out() {
+        alone(async || {
+            fs::write("config", "not a directory").unwrap();
+            let error = provide(Path::new(CONFIG_DEFAULT)).unwrap_err().to_string();
+            assert_eq!(error, format!("cannot create {STOCKS}; run this in another directory, or add --config"));
+        });
+    }
 }

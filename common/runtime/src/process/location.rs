@@ -115,6 +115,8 @@ mod tests {
         let before = data.canonicalize().unwrap();
         fs::remove_dir(&data).unwrap();
         assert_eq!(resolved(&data), before);
+        let beside = data.join("../other");
+        assert_eq!(resolved(&beside), beside, "a missing directory has no known parent");
     }
 
     #[test]

@@ -143,6 +143,15 @@ mod tests {
             }
             load(true);
             assert_eq!(changed(), [Shared::Settings]);
+
+            let theirs = own().into_iter().map(|(subject, hash)| (subject, !hash)).collect();
+            let start = Instant::now();
+            let mut comparison = Comparison::default();
+            for now in [start, start + PATIENCE] {
+                comparison.update("b", "a", &theirs, now);
+            }
+            let text = "a and b have different tokens and CAs and settings; give all machines the same files";
+            assert_eq!(warnings::of(Topic::Disagreement), [text]);
         });
     }
 }

@@ -163,6 +163,7 @@ mod tests {
             ("[::1]:8080", "http://[::1]:8080", true),
             ("127.0.0.1:8080", "http://127.0.0.1:9090", false),
             ("127.0.0.1:8080", "https://evil.example", false),
+            ("127.0.0.1:8080", "ftp://127.0.0.1:8080", false),
             ("127.0.0.1:8080", "null", false),
         ] {
             let request = Request::post("/").header("host", host).header("origin", origin).body(().into()).unwrap();

@@ -210,6 +210,14 @@ async fn an_account_is_implied_only_by_a_bound_token_and_only_if_the_request_has
 }
 
 #[test]
+fn an_anonymous_sender_can_neither_name_an_account_nor_list_all() {
+    for named in [None, Some("alice".parse().unwrap())] {
+        let error = Sender::Anonymous.account_filter(named).unwrap_err();
+        assert!(error.kind == ErrorKind::Unauthenticated && error.message.starts_with("missing token"), "{error}");
+    }
+}
+
+#[test]
 fn an_expiring_token_and_a_skipped_entry_are_warnings_until_the_file_is_corrected() {
     alone(async || {
         let text = entry("till", TRADER, "\"trade\"", &format!("expires = {}", tokens::date_in(3)));

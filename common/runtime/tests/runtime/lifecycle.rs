@@ -34,6 +34,7 @@ use bazaar_runtime::{
 };
 use clap::Parser;
 use rlimit::Resource;
+use rustix::io::Errno;
 use signal_hook::{
     consts::{SIGABRT, SIGHUP, SIGINT, SIGTERM},
     low_level::raise,
@@ -168,15 +169,27 @@ fn the_settings_for_logs_threads_and_empty_variables_take_effect() {
 fn in_the_journal_each_line_of_a_message_has_its_priority() {
     define_server(async |_| {
         tracing::warn!("first\nsecond");
+        tracing::info!(target: "bazaar_test", "usual");
+        tracing::debug!(target: "bazaar_test", "detailed");
         bail!("last")
     });
     let directory = TempDir::new().unwrap();
     let path = directory.path().join("journal");
     let journal = fs::File::create(&path).unwrap();
     let stream = journal.metadata().map(|file| format!("{}:{}", file.dev(), file.ino())).unwrap();
-    child(directory.path()).env("JOURNAL_STREAM", stream).stderr(journal).output().unwrap();
+    child(directory.path())
+        .env("JOURNAL_STREAM", stream)
+        .env("RUST_LOG", "bazaar_test=debug")
+        .stderr(journal)
+        .output()
+        .unwrap();
     let log = fs::read_to_string(path).unwrap();
-    assert!(log.starts_with("<4>") && log.ends_with(" first\n<4>second\n<3>error: last\n"), "{log}");
+    let expected =
+        [("<4>", " first"), ("<4>second", ""), ("<6>", " usual"), ("<7>", " detailed"), ("<3>error: last", "")];
+    assert_eq!(log.lines().count(), expected.len(), "{log}");
+    for (line, (start, end)) in log.lines().zip(expected) {
+        assert!(line.starts_with(start) && line.ends_with(end), "{log}");
+    }
 }
 
 #[test]
@@ -317,4 +330,18 @@ async fn a_listener_whose_port_is_taken_is_named_with_its_address() {
         bazaar_runtime::bind(&Address::new("127.0.0.1", port), "the admin listener", &config).await.unwrap_err();
     let expected = format!("the admin listener cannot listen on 127.0.0.1:{port}: port {port} is in use by another");
     assert!(error.to_string().starts_with(&expected), "{error}");
+}
+
+#[test]
+fn a_listener_that_fails_for_another_reason_is_named_with_that_reason() {
+    alone(async || {
+        let config = ClusterConfig::parse(REPLICA).unwrap();
+        let (soft, hard) = Resource::NOFILE.get().unwrap();
+        Resource::NOFILE.set(0, hard).unwrap();
+        let result = bazaar_runtime::bind(&Address::new("127.0.0.1", 0), "the admin listener", &config).await;
+        Resource::NOFILE.set(soft, hard).unwrap();
+        let error = result.unwrap_err();
+        assert_eq!(error.to_string(), "the admin listener cannot listen on 127.0.0.1:0");
+        assert_eq!(error.downcast_ref().and_then(Errno::from_io_error), Some(Errno::MFILE));
+    });
 }

@@ -274,4 +274,6 @@ fn a_frontend_or_catalog_that_is_too_old_is_told_to_upgrade() {
         let steps = assess(&overview, catalog, std::slice::from_ref(report), Audience::Operator).next_steps;
         assert_eq!(steps, Vec::from_iter(expected.into_iter().map(NextStep::UpgradeClient)));
     }
+    let sentence = NextStep::UpgradeClient(Process::Catalog).sentence(|process| Audience::Operator.name(process));
+    assert_eq!(sentence, "the catalog runs a release from before the finalized upgrade; upgrade it");
 }

@@ -42,3 +42,22 @@ fn name_text(name: &GeneralName<'_>) -> Option<String> {
         _ => None,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{CertificateParams, KeyPair, SanType};
+
+    use super::*;
+
+    #[test]
+    fn only_dns_names_and_ip_addresses_are_hosts() {
+        let hosts = ["shop.example", "127.0.0.1", "::1"].map(String::from);
+        let mut params = CertificateParams::new(hosts.clone()).unwrap();
+        params.subject_alt_names.push(SanType::Rfc822Name("mail.example".try_into().unwrap()));
+        params.subject_alt_names.push(SanType::URI("uri.example".try_into().unwrap()));
+        let certificate = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
+        assert_eq!(names_of(certificate.der()).unwrap(), hosts.into());
+        let error = require(certificate.der(), &["mail.example", "shop.example", "uri.example"].map(String::from));
+        assert_eq!(error.unwrap_err().to_string(), "it is not valid for mail.example, uri.example");
+    }
+}
