@@ -274,4 +274,34 @@ mod tests {
         let output = again.output().unwrap();
         assert!(String::from_utf8_lossy(&output.stdout).contains("ok. 1 passed"), "{output:?}");
     }
+
+    #[tokio::test]
+    async fn an_https_request_goes_through_the_proxy_of_the_environment() {
+        use tokio::io::AsyncReadExt;
+
+        const URL_VARIABLE: &str = "URL_OF_TEST";
+        if let Ok(url) = std::env::var(URL_VARIABLE) {
+            Bazaar::new(&url).unwrap().retry_for(Duration::from_secs(60)).get_liveness().await.unwrap_err();
+            return;
+        }
+        let proxy = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = proxy.local_addr().unwrap();
+        // This is no loopback address, but a direct request would reach the same listener.
+        let target = format!("0.0.0.0:{}", address.port());
+        // The variables would affect other tests, so the client runs in a process of its own.
+        let mut again = tokio::process::Command::new(std::env::current_exe().unwrap());
+        again.arg("an_https_request_goes_through_the_proxy").env(URL_VARIABLE, format!("https://{target}"));
+        again.env("HTTPS_PROXY", format!("http://{address}")).env("NO_PROXY", "");
+        let expected = format!("CONNECT {target} ");
+        let first_bytes = async {
+            let mut bytes = vec![0; expected.len()];
+            // On a stalled machine, the client gives a connection up before it sends anything.
+            while proxy.accept().await.unwrap().0.read_exact(&mut bytes).await.is_err() {}
+            bytes
+        };
+        tokio::select! {
+            bytes = first_bytes => assert_eq!(String::from_utf8_lossy(&bytes), expected),
+            output = again.kill_on_drop(true).output() => panic!("the client has ended: {output:?}"),
+        }
+    }
 }

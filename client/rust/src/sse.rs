@@ -74,4 +74,11 @@ mod tests {
         assert!(!failure.is_retryable() && failure.to_string().contains(&reason), "{failure}");
         assert_eq!(first(vec![Ok("data: half"), Err(Failure::Timeout)]).await.unwrap_err(), Failure::Timeout);
     }
+
+    #[tokio::test]
+    async fn an_event_that_is_not_utf_8_is_an_error_that_no_retry_cures() {
+        let chunks = stream::iter([Ok(Bytes::from_static(b"data: \xff\n\n"))]);
+        let failure = std::pin::pin!(parse(chunks)).next().await.unwrap().unwrap_err();
+        assert!(!failure.is_retryable() && failure.to_string().contains("invalid stream: utf8"), "{failure}");
+    }
 }

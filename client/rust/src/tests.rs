@@ -6,6 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use futures::StreamExt;
 use serde_json::{Value, json};
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
@@ -21,6 +22,8 @@ struct Request {
     /// The method and the target.
     line: String,
     headers: HashMap<String, String>,
+    /// `Null` if it is empty.
+    body: Value,
 }
 
 #[derive(Default)]
@@ -77,7 +80,8 @@ async fn respond(socket: TcpStream, script: &Mutex<Script>) -> Option<()> {
     let mut socket = lines.into_inner();
     let mut body = vec![0; headers.get("content-length").map_or(0, |length| length.parse().unwrap())];
     socket.read_exact(&mut body).await.ok()?;
-    script.lock().unwrap().requests.push(Request { line, headers });
+    let body = serde_json::from_slice(&body).unwrap_or_default();
+    script.lock().unwrap().requests.push(Request { line, headers, body });
     let response = script.lock().unwrap().responses.pop_front()?;
     socket.write_all(response.as_bytes()).await.ok()
 }
@@ -274,12 +278,91 @@ async fn every_argument_of_a_read_reaches_the_frontend() {
 }
 
 #[tokio::test]
+async fn a_conditional_lookup_returns_nothing_only_if_the_stock_is_unchanged() {
+    let stock = json!({
+        "name": "lamp", "price": 1.5, "quantity": 4, "on_hand": 4, "open": true, "trade_volume": 1, "version": 8,
+        "held": 0, "sellers": "anyone",
+    });
+    let changed = response(200, "etag: \"8\"\r\n", json!({"data": stock}));
+    let frontend =
+        Frontend::start([response(304, "", ""), changed, error(ErrorKind::StockNotFound), response(502, "", "")]).await;
+    let bazaar = client_of(&[&frontend]).accept_stale();
+    let look_up = || bazaar.get_stock_if_changed("lamp".parse().unwrap(), "\"7\"");
+    assert!(look_up().await.unwrap().is_none());
+    let reply = look_up().await.unwrap().unwrap();
+    assert_eq!((json!(reply.data), reply.etag.as_deref()), (stock, Some("\"8\"")));
+    assert_eq!(look_up().await.unwrap_err().kind(), Some(ErrorKind::StockNotFound));
+    assert_eq!(Failure::from(look_up().await.unwrap_err()).status(), Some(502));
+    let requests = frontend.requests();
+    let sent = Vec::from_iter(requests.iter().map(|request| [&request.line, &request.headers["if-none-match"]]));
+    assert_eq!(sent, [["GET /stocks/lamp?consistency=stale", "\"7\""]; 4]);
+}
+
+#[tokio::test]
+async fn the_description_is_returned_whole() {
+    let description = json!({"openapi": "3.1.0", "paths": {}});
+    let frontend = Frontend::start([response(200, "", &description)]).await;
+    assert_eq!(frontend.client().get_description().await.unwrap(), description);
+    assert_eq!(frontend.lines(), ["GET /openapi.json"]);
+}
+
+#[tokio::test]
+async fn a_batch_has_a_result_for_each_trade_or_an_unknown_outcome_under_its_first_key() {
+    let receipt = json!({"transaction_number": 7, "stock_version": 2});
+    let results = json!([receipt, {"error": ApiError::new(ErrorKind::StockClosed, "for a test")}]);
+    let frontend =
+        Frontend::start([response(200, "", json!({"data": results})), error(ErrorKind::OutcomeUnknown)]).await;
+    let bazaar = client_of(&[&frontend]);
+    assert_eq!(bazaar.create_orders(&TradeBatchBody::new(Vec::new())).await.unwrap(), []);
+    assert!(frontend.requests().is_empty());
+
+    let batch = TradeBatchBody::new(["a", "b"].map(|key| KeyedTradeBody::new(key.parse().unwrap(), buy())).into());
+    assert_eq!(json!(bazaar.create_orders(&batch).await.unwrap()), results);
+    let [request] = &frontend.requests()[..] else { panic!("expected one request") };
+    let trade =
+        |key| json!({"key": key, "name": "lamp", "type": "buy", "quantity": 1, "reference": null, "account": null});
+    let trades = [trade("a"), trade("b")];
+    assert_eq!((request.line.as_str(), &request.body), ("POST /orders/batch", &json!({"orders": trades})));
+    assert!(!request.headers.contains_key("idempotency-key"));
+
+    let error = bazaar.create_orders(&batch).await.unwrap_err();
+    assert!(matches!(&error, Error::UnknownOutcome { key, .. } if key.as_str() == "a"), "{error}");
+}
+
+#[tokio::test]
+async fn a_change_of_a_basket_sends_its_key_and_only_what_the_caller_has_set_and_returns_its_rejection() {
+    let rejection = ApiError::new(ErrorKind::HoldExpired, "for a test").with_outcome(CommitStatus::NotApplied);
+    let frontend = Frontend::start(vec![response(rejection.code, "", json!({"error": rejection})); 3]).await;
+    let bazaar = client_of(&[&frontend]);
+    let key = new_key();
+    let line = LineBody::new("lamp".parse().unwrap(), Side::Sell, Quantity::new(2).unwrap());
+    for result in [
+        bazaar.create_basket(&key, &BasketBody::new(vec![line])).await,
+        bazaar.confirm_basket(&key, 5, &ConfirmBody::new(3)).await,
+        bazaar.cancel_basket(&key, 5).await,
+    ] {
+        let error = result.unwrap_err();
+        assert!(matches!(error, Error::Rejected(_)) && error.kind() == Some(ErrorKind::HoldExpired), "{error}");
+    }
+    let requests = frontend.requests();
+    assert!(requests.iter().all(|request| request.headers["idempotency-key"] == key.as_str()));
+    let expected = [
+        ("POST /baskets", &json!({"lines": [{"name": "lamp", "type": "sell", "quantity": 2}]})),
+        ("POST /baskets/5/confirm", &json!({"version": 3})),
+        ("POST /baskets/5/cancel", &json!({})),
+    ];
+    assert_eq!(Vec::from_iter(requests.iter().map(|request| (request.line.as_str(), &request.body))), expected);
+}
+
+#[tokio::test]
 async fn a_list_stays_with_its_cluster_and_advances_only_past_the_items_that_it_returns() {
     let page = |number, headers| response(200, headers, json!({"data": [order(number)], "next_after": number}));
     let pages = [page(1, "x-cluster-id: c1\r\n"), page(2, ""), error(ErrorKind::WrongCluster)];
     let frontend = Frontend::start(pages).await;
     let mut orders = frontend.client().list_orders(&OrderFilter::default());
+    assert_eq!(orders.cluster_id(), None);
     assert_eq!(orders.take(1).await.unwrap()[0].number, 1);
+    assert_eq!(json!(orders.cluster_id()), "c1");
     assert_eq!(orders.take(2).await.unwrap_err().kind(), Some(ErrorKind::WrongCluster));
     assert_eq!(orders.cursor(), Some(1));
     let clusters = frontend.requests().into_iter().map(|mut request| request.headers.remove("x-cluster-id"));
@@ -320,6 +403,22 @@ async fn a_feed_resumes_at_its_cursor_with_a_short_wait_after_each_item() {
     assert!(start.elapsed() >= Duration::from_millis(200), "it waits as long as it reports");
     let expected = (0..3).flat_map(|after| [PROBE.to_owned(), format!("GET /orders/stream?after={after}")]);
     assert_eq!(frontend.lines(), Vec::from_iter(expected));
+}
+
+#[tokio::test]
+async fn a_feed_as_a_stream_pairs_each_item_with_its_own_cursor_and_continues_after_a_reset() {
+    let reset = "event: reset\nid: 0@new\ndata: {\"message\":\"restored\"}\n\n";
+    let messages = format!("id: 7@old\ndata: {}\n\n{reset}id: 1@new\ndata: {}\n\n", order(7), order(1));
+    let frontend = Frontend::start([stream(&messages)]).await;
+    let saved = serde_json::from_value(json!({"after": "6@old"})).unwrap();
+    let feed = frontend.client().stream_orders(saved, None).await.unwrap();
+    assert_eq!(frontend.lines(), ["GET /orders/stream?after=6%40old"]);
+    let mut items = feed.into_stream().map(|item| item.map(|(cursor, order)| (cursor.to_string(), order.number)));
+    assert_eq!(items.next().await.unwrap().unwrap(), ("7@old".into(), 7));
+    let error = items.next().await.unwrap().unwrap_err();
+    assert!(matches!(error, Error::FeedReset(_)) && error.kind().is_none(), "{error}");
+    assert_eq!(Failure::from(error), Failure::Broken("restored".into()));
+    assert_eq!(items.next().await.unwrap().unwrap(), ("1@new".into(), 1));
 }
 
 #[tokio::test]
