@@ -93,6 +93,15 @@ async fn a_key_returns_the_result_of_its_trade() {
     bazaar.get("/orders/by-key/%00").await.assert_invalid(BAD_KEY);
 }
 
+/// A client that got `key_not_found` would trade again.
+#[tokio::test]
+async fn a_key_whose_order_the_leader_has_lost_is_not_reported_as_unused() {
+    let bazaar = with_orders(2).await;
+    bazaar.shared.world().orders.pop();
+    let response = bazaar.get("/orders/by-key/key/2%20%3F").await;
+    response.assert_error(500, "internal", "the leader is missing order 2; run: bazaar check");
+}
+
 #[tokio::test]
 async fn pages_have_the_right_orders_in_both_directions() {
     const ORDERS: u64 = 2_100;

@@ -231,6 +231,16 @@ async fn the_list_of_a_catalog_of_another_cluster_is_not_returned() {
     removed.assert_error(503, "catalog_unavailable", "the catalog belongs to another cluster");
 }
 
+#[tokio::test]
+async fn an_error_page_in_place_of_the_catalogs_list_is_not_passed_on() {
+    let bazaar = bazaar().await;
+    bazaar.shared.world().has_broken_proxy = true;
+    assert_eq!(bazaar.get("/stocks").await.json()["data"][0]["name"], "BoarCo");
+    // The leader cannot list the removed stocks.
+    let removed = bazaar.get("/stocks?removed=true").await;
+    removed.assert_error(503, "catalog_unavailable", "unexpected response with status 502");
+}
+
 /// The leader's list would look complete.
 #[tokio::test]
 async fn the_leader_does_not_stand_in_for_the_catalog_with_a_list_that_lacks_stocks() {

@@ -452,6 +452,19 @@ async fn a_frontend_without_a_leader_ends_its_streams_and_opens_none() {
 }
 
 #[tokio::test]
+async fn the_first_stream_gets_its_orders_even_if_the_read_that_starts_the_shared_buffer_fails() {
+    let bazaar = bazaar().await;
+    // The read before it opens the stream.
+    let failing = bazaar.shared.world().queries.len() + 1;
+    bazaar.shared.world().garbled_read = Some(failing);
+    let mut follower = Follower::open(&bazaar, "").await;
+    bazaar.until("the read", |world| world.queries.len() > failing).await;
+    assert!(matches!(&bazaar.shared.world().queries[failing], Query::Events(query) if query.after == u64::MAX));
+    bazaar.shared.world().add_order("BoarCo", "alice");
+    assert_eq!(follower.numbers(1).await, [1]);
+}
+
+#[tokio::test]
 async fn a_stream_starts_again_if_the_leader_has_other_orders_under_the_same_numbers() {
     let bazaar = bazaar().await;
     let mut follower = Follower::open(&bazaar, "").await;

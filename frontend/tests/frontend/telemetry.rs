@@ -8,7 +8,7 @@ use serde_json::json;
 use tempfile::TempDir;
 
 use crate::{
-    fakes::{Bazaar, process, send},
+    fakes::{Bazaar, bind, process, send},
     stream::Follower,
 };
 
@@ -204,4 +204,21 @@ async fn the_gateway_logs_a_slow_request_with_its_attempts() {
     // The pause before a retry is longer than this.
     let (bazaar, directory) = process("", "--slow-request-ms 10").await;
     until_logged(&bazaar, &directory, 1, "attempts=2 took_ms=").await;
+}
+
+#[tokio::test]
+async fn the_request_for_a_list_takes_its_id_and_its_trace_to_the_catalog() {
+    const TRACE: &str = "00-11111111111111111111111111111111";
+    const SPAN: &str = "2222222222222222";
+    let collector = bind().await;
+    let (bazaar, _directory) =
+        process("", &format!("--otlp-endpoint http://{}", collector.local_addr().unwrap())).await;
+    // Only the catalog can list the removed stocks.
+    let request = bazaar.client.get(format!("http://{}/stocks?removed=true", bazaar.public));
+    let request = request.header("traceparent", format!("{TRACE}-{SPAN}-01")).header("tracestate", "a=1");
+    assert_eq!(send(request.header("x-request-id", "listing")).await.status, 200);
+    let headers = bazaar.shared.world().list_headers.clone();
+    assert_eq!([&headers["x-request-id"], &headers["tracestate"]], ["listing", "a=1"]);
+    let parent = headers["traceparent"].to_str().unwrap();
+    assert!(parent.starts_with(TRACE) && parent.ends_with("-01") && !parent.contains(SPAN), "{parent}");
 }

@@ -280,6 +280,10 @@ mod tests {
         assert!(shown(start(), &[Verb::Restart]).contains("<code>bazaar cluster restart 2</code>"));
         assert!(shown(start(), &[]).ends_with("start replica 2. </p>"));
         assert!(shown(NextStep::Replace(2), &[Verb::Restart]).contains("<code>bazaar members replace 2</code>"));
+        assert!(shown(NextStep::ReplaceCorrupt(2), &[]).contains("<code>bazaar members replace --help</code>"));
+        assert!(shown(NextStep::Recover, &[]).contains("<code>bazaar recover --help</code>"));
+        let frontend = shown(NextStep::Start(vec![Process::Frontend("a:1".into())]), &[Verb::Restart]);
+        assert!(frontend.contains("start ") && !frontend.contains("button"), "{frontend}");
         assert!(!next_step(&fixtures::view(), &|_| &[]).into_string().contains("next-step"));
     }
 

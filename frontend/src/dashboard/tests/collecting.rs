@@ -111,6 +111,18 @@ async fn a_frontend_that_the_catalog_has_lost_is_reported_without_its_address() 
 }
 
 #[tokio::test]
+async fn a_catalog_that_refuses_this_frontend_is_absent_and_one_without_a_leader_is_only_not_ready() {
+    let (cluster, mut collector) = Cluster::start(true).await;
+    cluster.world.lock().catalog_error = Some(ErrorKind::NoLeader);
+    let problem = cluster.view(&mut collector, None).await.catalog_problem;
+    assert_eq!(problem, Some(CatalogProblem::NotReady("for a test".into())));
+    cluster.world.lock().catalog_error = Some(ErrorKind::Forbidden);
+    let problem = cluster.view(&mut collector, None).await.catalog_problem;
+    let Some(CatalogProblem::Absent(Absence::Denied(reason))) = problem else { panic!("{problem:?}") };
+    assert!(reason.contains("for a test"), "{reason}");
+}
+
+#[tokio::test]
 async fn a_view_counts_the_incidents_that_it_leaves_out() {
     let (cluster, mut collector) = Cluster::start(true).await;
     let event = |at| RaftEvent::new(at as u64, 7, EventDetails::Resumed);

@@ -9,17 +9,18 @@ use axum::{
     Json, Router,
     extract::Request,
     http::StatusCode,
+    middleware::map_response,
     response::{IntoResponse, Response},
     routing::get,
 };
 use bazaar_protocol::{
-    ReplicaId,
+    ErrorKind, ReplicaId,
     api::{Health, MemberView, Role, ServiceAddress, leases::FrontendStatus},
     config::{ClusterConfig, ReadConsistency},
     internal::{ClientHello, Protocol, StatusReport, ToReplica},
 };
 use bazaar_runtime::{
-    Caller, Clock, HttpLimits,
+    ApiFailure, Caller, Clock, HttpLimits,
     link::{Hello, replicas::Replicas},
     security::tls::{Connector, Identity},
 };
@@ -51,6 +52,8 @@ struct World {
     asked: Vec<ReplicaId>,
     /// The frontends that the catalog reports. `None` makes that request fail.
     at_catalog: Option<Vec<FrontendStatus>>,
+    /// The error with which the catalog responds to all requests.
+    catalog_error: Option<ErrorKind>,
 }
 
 struct Cluster {
@@ -70,7 +73,12 @@ impl Cluster {
             std::future::ready(known.map(|data| Json(json!({ "data": data }))).ok_or(StatusCode::NOT_FOUND))
         };
         let routes = Router::new().route("/readyz", get(async || "ready\n")).route("/frontends", get(frontends));
-        let catalog = serve(routes).await;
+        let shared = Arc::clone(&world);
+        let fail = move |response: Response| {
+            let failure = shared.lock().catalog_error.map(|kind| ApiFailure::new(kind, "for a test"));
+            std::future::ready(failure.map_or(response, IntoResponse::into_response))
+        };
+        let catalog = serve(routes.layer(map_response(fail))).await;
         let mut text = format!("[catalog]\nservice = '{catalog}'\n");
         let mut members = BTreeMap::new();
         for id in VOTERS.into_iter().chain([NEWCOMER]) {

@@ -2,6 +2,7 @@
 
 use bazaar_protocol::config::ClusterConfig;
 use bazaar_runtime::{Clock, http::fair::Pool, link::replicas::Replicas, security::tls::Connector};
+use bazaar_shop::version;
 use futures::FutureExt;
 use tokio::sync::mpsc;
 
@@ -41,4 +42,6 @@ async fn a_question_that_only_a_leader_can_answer_waits_for_one() {
         Gateway::start(&config, Replicas::new(&config, Connector::default(), None, None), Clock::start());
     assert!(gateway.leader().now_or_never().is_none());
     assert!(gateway.find_cluster().now_or_never().is_none());
+    assert!(gateway.require_version(version::FIRST + 1).now_or_never().is_none());
+    assert_eq!(gateway.require_version(version::FIRST).now_or_never(), Some(Ok(())), "every cluster has this one");
 }

@@ -19,7 +19,7 @@ use std::{
 use axum::{
     Router,
     extract::{Request, State},
-    http::Uri,
+    http::{HeaderMap, StatusCode, Uri},
     response::{IntoResponse, Response},
     routing::get,
 };
@@ -100,6 +100,8 @@ pub(crate) struct World {
     pub(crate) has_index: bool,
     /// Lets a test change the world between two reads.
     pub(crate) before_read: fn(&mut World, &Query),
+    /// The query at this position in `queries` gets the result of another kind of query.
+    pub(crate) garbled_read: Option<usize>,
     pub(crate) outcomes: BTreeMap<IdempotencyKey, StoredOutcome>,
     pub(crate) log_index: u64,
     /// As in the leader's health.
@@ -112,6 +114,10 @@ pub(crate) struct World {
     pub(crate) catalog_says_ready: bool,
     /// The number of requests for lists that the catalog received.
     pub(crate) lists: usize,
+    /// The headers of the last of those requests.
+    pub(crate) list_headers: HeaderMap,
+    /// A proxy responds to those requests with its own error page.
+    pub(crate) has_broken_proxy: bool,
     /// The catalog's lists name another cluster.
     pub(crate) catalog_is_foreign: bool,
     /// What the catalog reports about its links.
@@ -231,6 +237,7 @@ async fn start_fakes(settings: &str, lease_millis: u64) -> (String, Arc<Shared>)
         changes: BTreeMap::new(),
         has_index: false,
         before_read: |_, _| {},
+        garbled_read: None,
         outcomes: BTreeMap::new(),
         log_index: 5,
         cluster_version: bazaar_shop::version::NEWEST,
@@ -239,6 +246,8 @@ async fn start_fakes(settings: &str, lease_millis: u64) -> (String, Arc<Shared>)
         catalog_is_current: true,
         catalog_says_ready: false,
         lists: 0,
+        list_headers: HeaderMap::new(),
+        has_broken_proxy: false,
         catalog_is_foreign: false,
         frontends: Vec::new(),
         lost_responses: 0,
@@ -477,9 +486,14 @@ async fn catalog_list(
     State(shared): State<Arc<Shared>>,
     bazaar_runtime::Query(query): bazaar_runtime::Query<StockPageQuery>,
     uri: Uri,
+    request_headers: HeaderMap,
 ) -> Result<Response, ApiFailure> {
     let mut world = shared.world();
     world.lists += 1;
+    world.list_headers = request_headers;
+    if world.has_broken_proxy {
+        return Ok((StatusCode::BAD_GATEWAY, "Bad Gateway").into_response());
+    }
     let is_stale = uri.query().unwrap_or_default().split('&').any(|pair| pair == "consistency=stale");
     if !is_stale {
         world.serving().check()?;

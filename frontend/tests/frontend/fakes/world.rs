@@ -1,5 +1,7 @@
 //! How the fake leader handles calls and decides operations.
 
+use bazaar_protocol::query::{NewestOrder, TypedQuery};
+
 use super::*;
 
 impl World {
@@ -66,8 +68,9 @@ impl World {
         let mut results = Vec::new();
         for query in queries {
             (self.before_read)(self, query);
+            let is_garbled = self.garbled_read == Some(self.queries.len());
             self.queries.push(query.clone());
-            results.push(self.read(query));
+            results.push(if is_garbled { NewestOrder.encode_output(&None) } else { self.read(query) });
         }
         Ok(results)
     }

@@ -145,6 +145,35 @@ fn an_outage_takes_the_place_of_the_last_success() {
 }
 
 #[test]
+fn only_a_blocker_that_keeps_running_replicas_from_committing_is_an_outage() {
+    for (blocker, expected) in [
+        (Blocker::Quorum, &["No quorum"][..]),
+        (Blocker::Stalled, &["No commits"]),
+        (Blocker::Leader, &["No leader"]),
+        (Blocker::NoSpace, &["No disk space"]),
+        (Blocker::NotBootstrapped, &[]),
+        (Blocker::LostCluster, &[]),
+        (Blocker::Frontend, &[]),
+    ] {
+        let mut view = fixtures::view();
+        view.condition.blocker = Some(blocker);
+        let html = list(&view).into_string();
+        assert_eq!(all_between(&html, "id=\"outage\">", '<'), expected, "{blocker:?}: {html}");
+    }
+}
+
+#[test]
+fn a_refused_vote_has_its_own_arrow_and_explanation() {
+    let refusal = Action::Refused { candidate: 2, term: 8, refusal: Refusal::AlreadyWon };
+    let steps = vec![Step::new(50.0, 2, Action::Elected { term: 8 }), Step::new(51.0, 1, refusal)];
+    let followers = [1, 2].into();
+    let failover = Failover { old_leader: 3, old_term: 7, leader: 2, term: 8, elected: 50.0, followers, steps };
+    let mut timeline = failover_timeline(&failover, None, None, &[1, 2, 3], &History::default());
+    let frame = timeline.frames.pop().unwrap().into_string();
+    assert!(frame.contains(">vote refused<") && frame.contains("keep a term from having two leaders"), "{frame}");
+}
+
+#[test]
 fn the_return_of_a_follower_is_a_timeline() {
     let shown = |entries, of_leader: &[RaftEvent]| {
         let mut view = fixtures::view();
