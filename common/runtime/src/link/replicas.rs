@@ -285,7 +285,7 @@ impl Replicas {
 #[cfg(test)]
 mod tests {
     use bazaar_protocol::{
-        internal::StatusReport,
+        internal::{Shared, StatusReport},
         status::events::{CheckResult, HealthCheck},
     };
     use futures::poll;
@@ -298,7 +298,9 @@ mod tests {
             directory::tests::{addresses, following, leading},
             tests::{over, replica, unconnected},
         },
-        testing::wait_until,
+        security::agreement,
+        telemetry::warnings::{self, Topic},
+        testing::{alone, wait_until},
     };
 
     const FRONTEND: Option<&str> = Some("0.0.0.0:8080");
@@ -465,6 +467,17 @@ mod tests {
             replicas.note_address(&unconnected(local.parse().ok()));
             assert_eq!(replicas.public(), expected.parse().ok());
         }
+    }
+
+    #[test]
+    fn a_health_check_has_the_warnings_and_the_fingerprints_of_its_process() {
+        alone(async || {
+            warnings::set(Topic::File, "a", Some("it is broken".into()));
+            agreement::note(Shared::Tokens, b"a");
+            let warnings = vec!["it is broken".into()];
+            let expected = ToReplica::CheckHealth { frontend: None, warnings, fingerprints: agreement::own() };
+            assert_eq!(replicas(CATALOG).health_check(), expected);
+        });
     }
 
     #[tokio::test]

@@ -107,6 +107,19 @@ async fn a_call_ends_with_its_own_reply_or_with_its_link() {
 }
 
 #[tokio::test]
+async fn a_call_carries_the_id_of_its_request_and_fails_if_its_reply_has_another_type() {
+    let (near, far) = duplex(4_096);
+    let caller: Link<ReplyTo<bool>, ()> = over(near);
+    let mut callee: Link<(), ReplyTo<u8>> = over(far);
+    let call = caller.call(|to| to, Some(&RequestContext::of(RequestId("abc".parse().unwrap()))));
+    let (to, cause) = callee.receive().await.unwrap();
+    assert_eq!(cause.scope("work", async { RequestId::current() }).await.unwrap().as_str(), "abc");
+    callee.reply(to, &2);
+    let reason = codec::decode::<bool>(&codec::encode(&2_u8)).unwrap_err().to_string();
+    assert_eq!(call.await, Err(CallError::Broken(reason)));
+}
+
+#[tokio::test]
 async fn a_full_queue_of_outgoing_messages_arrives_in_order() {
     let (near, far) = duplex(4_096);
     let sender: Link<(usize, String), ()> = over(near);
@@ -224,4 +237,17 @@ async fn a_round_trip_is_the_time_since_the_ping_that_a_pong_returns() {
     let before = age();
     link.shared.handle(Frame::<()>::Pong { sent_at });
     assert!((before..=age()).contains(&(sent_at + link.round_trip().unwrap())));
+}
+
+#[tokio::test]
+async fn a_link_is_unstable_from_its_second_silence_on() {
+    let link: Link<(), ()> = unconnected(None);
+    // A time in the future stays recent, however slow the machine is.
+    let now = Instant::now() + Duration::from_hours(1);
+    for is_unstable in [false, true] {
+        (0..10).for_each(|_| link.shared.pulse.lock().pinged(now));
+        assert!(link.is_silent());
+        link.shared.pulse.lock().heard(now);
+        assert_eq!((link.is_silent(), link.is_unstable()), (false, is_unstable));
+    }
 }
