@@ -227,8 +227,12 @@ mod tests {
     use super::*;
     use crate::lookup::catalog_client::CatalogClient;
 
-    /// The catalog's end of the link, and one message for each time that the frontend has woken its streams.
-    struct FakeCatalog(Link<CatalogToFrontend, FrontendToCatalog>, mpsc::UnboundedReceiver<()>);
+    /// The longest lease that the frontend accepts.
+    const GRANT_MAX: Duration = Duration::from_hours(2);
+
+    /// The catalog's end of the link, one message for each time that the frontend has woken its streams, and the token
+    /// that stops the frontend.
+    struct FakeCatalog(Link<CatalogToFrontend, FrontendToCatalog>, mpsc::UnboundedReceiver<()>, CancellationToken);
 
     impl FakeCatalog {
         /// Starts a link task that sends the lookups in `queue`, and has a cache for `cache_size` stocks.
@@ -261,13 +265,14 @@ mod tests {
                 public: address,
                 leases: LeaseConfig {
                     renew_ms: WAIT_MAX.as_millis() as u64,
-                    grant_ms_max: u64::MAX,
+                    grant_ms_max: GRANT_MAX.as_millis() as u64,
                     ..LeaseConfig::default()
                 },
                 on_change: Box::new(move || _ = wake.send(())),
             };
-            tokio::spawn(task.run(CancellationToken::new()));
-            (Self(timeout(WAIT_MAX, links.recv()).await.unwrap().unwrap(), wakeups), lookups)
+            let shutdown = CancellationToken::new();
+            tokio::spawn(task.run(shutdown.clone()));
+            (Self(timeout(WAIT_MAX, links.recv()).await.unwrap().unwrap(), wakeups, shutdown), lookups)
         }
 
         /// The next message that is not a renewal.
@@ -296,6 +301,13 @@ mod tests {
         async fn invalidate(&mut self, names: &[StockName], refill: &[StockName]) {
             self.0.send(&CatalogToFrontend::Invalidate(InvalidatedStocks::Named(names.to_vec())), None);
             assert_eq!(self.receive().await, FrontendToCatalog::Acknowledge { refill: refill.to_vec() });
+        }
+
+        /// Grants or refuses a lease, and waits until the frontend has handled that.
+        async fn renew(&mut self, asked_at: MonotonicTime, lease: Option<Duration>) {
+            let asked_at = asked_at.since_origin();
+            self.0.send(&CatalogToFrontend::Renewed { asked_at, lease, serving: Serving::Yes }, None);
+            self.invalidate(&[], &[]).await;
         }
     }
 
@@ -413,6 +425,37 @@ mod tests {
         catalog.0.send(&CatalogToFrontend::Refill(vec![stock(name)]), None);
         catalog.invalidate(&[], &[]).await;
         assert_eq!(catalog.1.len(), 3);
+    }
+
+    #[tokio::test]
+    async fn a_lease_counts_from_its_request_up_to_the_limit_and_is_not_awaited_after_a_refusal() {
+        let (_sender, queue) = mpsc::channel(1);
+        let (mut catalog, lookups) = FakeCatalog::start(queue, 1).await;
+        let asked_at = lookups.clock.now();
+        let short = Some(GRANT_MAX / 2);
+        for (granted, accepted) in [(None, None), (short, short), (Some(GRANT_MAX * 2), Some(GRANT_MAX))] {
+            catalog.renew(asked_at, granted).await;
+            assert_eq!(lookups.leased_until(), accepted.map(|lease| asked_at.plus(lease)), "{granted:?}");
+            assert_eq!(lookups.waits_for_lease(), granted.is_some());
+        }
+    }
+
+    #[tokio::test]
+    async fn a_refilled_stock_names_its_cluster_and_is_gone_before_the_frontend_leaves() {
+        let (names, queue, _responses) = queue_lookups(1);
+        let (mut catalog, lookups) = FakeCatalog::start(queue, 1).await;
+        catalog.expect_fetch(&names).await;
+        catalog.respond(&names);
+        catalog.invalidate(&names, &names).await;
+        catalog.0.send(&CatalogToFrontend::Refill(vec![stock(names[0])]), None);
+        catalog.renew(lookups.clock.now(), Some(GRANT_MAX)).await;
+        let expected = StockResponse::new(&stock(names[0]), "c1".parse().ok());
+        assert_eq!(*lookups.cached(&names[0]).unwrap().response, expected);
+
+        catalog.2.cancel();
+        assert_eq!(catalog.receive().await, FrontendToCatalog::Leave);
+        assert_eq!(lookups.leased_until(), None);
+        assert_eq!(lookups.cache.lock().len(), 0);
     }
 
     #[tokio::test]

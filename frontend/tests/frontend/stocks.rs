@@ -299,6 +299,19 @@ async fn the_cache_is_empty_after_its_link_has_closed() {
 }
 
 #[tokio::test]
+async fn an_unrequested_reading_closes_the_link_and_only_another_frontend_has_another_incarnation() {
+    let bazaar = bazaar().await;
+    let (old, _) = bazaar.shared.world().link.clone().unwrap();
+    old.send(&CatalogToFrontend::Fetched(Vec::new()), None);
+    bazaar.until("the next link", |world| !world.link.as_ref().unwrap().0.is(&old)).await;
+    let incarnations = bazaar.shared.world().incarnations.clone();
+    let first = incarnations[0];
+    assert!(incarnations.iter().all(|it| *it == first), "{incarnations:?}");
+    let _second = bazaar.impatient_frontend().await;
+    bazaar.until("another incarnation", |world| world.incarnations.iter().any(|it| *it != first)).await;
+}
+
+#[tokio::test]
 async fn an_invalidated_stock_is_refilled() {
     let bazaar = bazaar().await;
     cache(&bazaar, "GameStart").await;

@@ -167,7 +167,7 @@ async fn a_log_entry_of_an_unreachable_replica_is_an_error() {
     let bazaar = bazaar().await;
     let entry = bazaar.get("/ui/log/1/5").await;
     assert_eq!(entry.status, 502);
-    assert!(entry.text.contains("cannot read the entry"), "{}", entry.text);
+    assert!(entry.text.contains("cannot read the entry from the replica<"), "no cause follows: {}", entry.text);
     bazaar.get("/ui/log/9/5").await.assert_error(404, "not_found", "replica 9 does not exist");
     bazaar.get("/ui/log/1/last").await.assert_invalid("expected /ui/log/REPLICA/INDEX");
 }
@@ -185,7 +185,8 @@ pub(crate) fn playground_options() -> (TempDir, Options) {
     let prints = "#!/bin/sh\necho \"$1 $2 $3\"\n[ \"$3\" != 3 ] || { echo gone >&2; exit 1; }\n";
     // A command for replica 2 waits for a file.
     let waits = "[ \"$3\" != 2 ] || { d=${0%/*}; echo > \"$d/begun\"; until [ -e \"$d/go\" ]; do sleep 0.05; done; }\n";
-    fs::write(&script, format!("{prints}{waits}")).unwrap();
+    let records = "echo \"$*\" > \"${0%/*}/arguments\"\n";
+    fs::write(&script, format!("{prints}{waits}{records}")).unwrap();
     fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).unwrap();
     fs::write(directory.path().join("playground-token"), TOKEN).unwrap();
     fs::write(directory.path().join("cluster.toml"), "").unwrap();
@@ -226,6 +227,19 @@ async fn playground_commands_need_the_token_and_the_dashboards_origin() {
     assert_eq!((done.status, &done.json()["data"]["output"]), (200, &json!("cluster kill 1")));
     let done = command(&bazaar, TOKEN, &own, json!({ "verb": "compact", "name": "--help" })).await;
     assert_eq!(done.json()["data"]["output"], "cluster compact --data", "the name must not reach the command");
+}
+
+#[tokio::test]
+async fn each_verb_runs_its_own_command_on_the_cluster_of_the_playground() {
+    let (directory, bazaar) = playground().await;
+    let own = format!("http://{}", bazaar.public);
+    let data = directory.path().display();
+    for words in ["kill 1", "pause 1", "resume 1", "restart catalog", "isolate 1", "heal", "compact"] {
+        let (verb, name) = words.split_once(' ').unwrap_or((words, "1"));
+        assert_eq!(command(&bazaar, TOKEN, &own, json!({ "verb": verb, "name": name })).await.status, 200, "{words}");
+        let arguments = fs::read_to_string(directory.path().join("arguments")).unwrap();
+        assert_eq!(arguments, format!("cluster {words} --data {data} --config {data}/cluster.toml\n"));
+    }
 }
 
 #[tokio::test]

@@ -1,6 +1,7 @@
 //! Tests of the collector and its task, with fake processes that have real listeners.
 
 mod collecting;
+mod entries;
 mod updating;
 
 use std::{collections::BTreeMap, sync::Arc, time::Instant};
@@ -27,7 +28,7 @@ use bazaar_runtime::{
 use bazaar_shop::codec::Extensible;
 use bazaar_test_support::wait::WAIT_MAX;
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
@@ -166,9 +167,18 @@ fn respond(id: ReplicaId, world: &Mutex<World>, request: &Request) -> Response {
         ("/health", ReplicaState { health: Ok(health), .. }) => json!(health),
         ("/admin/raft", ReplicaState { raft: Some(raft), .. }) => json!(raft),
         ("/admin/events", ReplicaState { events, .. }) => json!(events),
+        ("/admin/log", _) => log_page(id, request.uri().query().unwrap_or_default()),
         _ => return StatusCode::SERVICE_UNAVAILABLE.into_response(),
     };
     Json(json!({ "data": data })).into_response()
+}
+
+/// Each entry has a listing that names the replica, and a trade.
+fn log_page(id: ReplicaId, query: &str) -> Value {
+    let after = query.split('&').find_map(|pair| pair.strip_prefix("after="));
+    let index = after.map_or(0, |after| after.parse::<u64>().unwrap() + 1);
+    let items = json!([{"text": format!("a listing at {id}"), "change": {}}, {"text": "a private buy", "side": "buy"}]);
+    json!([{"index": index, "term": 7, "committed": true, "kind": "mixed", "items": items}])
 }
 
 /// Over its links, replica 3 always reports that it leads.

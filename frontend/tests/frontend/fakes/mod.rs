@@ -130,6 +130,8 @@ pub(crate) struct World {
     pub(crate) refused_keys: BTreeSet<String>,
     /// The frontend's latest connection and the public address that it advertised.
     pub(crate) link: Option<(LinkSender<CatalogToFrontend>, SocketAddr)>,
+    /// The incarnation in the hello of each link to the catalog.
+    pub(crate) incarnations: Vec<u64>,
     /// The stocks that the last acknowledgement asked to refill. The fake does not send them.
     pub(crate) ack: Option<Vec<StockName>>,
     /// The catalog keeps its connection, but ignores all messages.
@@ -254,6 +256,7 @@ async fn start_fakes(settings: &str, lease_millis: u64) -> (String, Arc<Shared>)
         is_overloaded: false,
         refused_keys: BTreeSet::new(),
         link: None,
+        incarnations: Vec::new(),
         ack: None,
         catalog_is_silent: false,
         renewals: 0,
@@ -511,6 +514,7 @@ async fn connect(State(shared): State<Arc<Shared>>, request: Request) -> Result<
     let cluster = shared.world().cluster_id.parse().unwrap();
     let hello = Hello::<CacheHello>::of(&request, Identity::Catalog, &cluster)?;
     let (response, mut link) = hello.accept(&cluster);
+    shared.world().incarnations.push(hello.details.incarnation);
     shared.world().link = Some((link.sender(), hello.details.public));
     let closing = shared.world().links.clone();
     tokio::spawn(closing.run_until_cancelled_owned(async move {
