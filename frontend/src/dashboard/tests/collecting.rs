@@ -123,6 +123,40 @@ async fn a_catalog_that_refuses_this_frontend_is_absent_and_one_without_a_leader
 }
 
 #[tokio::test]
+async fn a_health_check_with_a_broken_response_is_repeated_within_the_same_view() {
+    let (cluster, collector) = Cluster::start(true).await;
+    let collector = tokio::sync::Mutex::new(collector);
+    // A busy machine can make either request miss its timeout.
+    let is_repeated = async || {
+        cluster.world.lock().breaks_once = Some(1);
+        let view = collector.lock().await.collect(None).await;
+        (cluster.world.lock().breaks_once.is_none() && view.replicas[0].health.is_ok()).then_some(())
+    };
+    wait_until("the second response counts", is_repeated).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_failover_has_the_outage_that_this_frontend_saw_at_the_same_time() {
+    // After a stall, the recorded election is too far from the outage.
+    let attempt = async || {
+        let (cluster, mut collector) = Cluster::start(true).await;
+        cluster.view(&mut collector, None).await;
+        let now = unix_ms() as u64;
+        cluster.replica(5).events = vec![
+            RaftEvent::new(now - 900, 7, EventDetails::LeaderChanged { leader: Some(3) }),
+            RaftEvent::new(now, 8, EventDetails::Elected),
+        ];
+        cluster.world.lock().successor = Some(5);
+        let collector = tokio::sync::Mutex::new(collector);
+        let has_switched = async || (collector.lock().await.collect(None).await.route == Some(5)).then_some(());
+        wait_until("the frontend uses the new leader", has_switched).await.unwrap();
+        cluster.view(&mut collector.into_inner(), None).await.incidents.iter().find_map(|it| it.outage)
+    };
+    let outage = wait_until("the failover has an outage", attempt).await.unwrap();
+    assert_eq!((outage.lost, outage.successor), (3, Some(5)));
+}
+
+#[tokio::test]
 async fn a_view_counts_the_incidents_that_it_leaves_out() {
     let (cluster, mut collector) = Cluster::start(true).await;
     let event = |at| RaftEvent::new(at as u64, 7, EventDetails::Resumed);

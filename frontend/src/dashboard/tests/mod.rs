@@ -55,6 +55,10 @@ struct World {
     at_catalog: Option<Vec<FrontendStatus>>,
     /// The error with which the catalog responds to all requests.
     catalog_error: Option<ErrorKind>,
+    /// The next health check of this replica gets a broken response.
+    breaks_once: Option<ReplicaId>,
+    /// The replica that has replaced replica 3 as the leader, according to the reports over links.
+    successor: Option<ReplicaId>,
 }
 
 struct Cluster {
@@ -158,12 +162,15 @@ async fn serve(routes: Router) -> String {
     address
 }
 
-fn respond(id: ReplicaId, world: &Mutex<World>, request: &Request) -> Response {
-    let mut world = world.lock();
+fn respond(id: ReplicaId, shared: &Arc<Mutex<World>>, request: &Request) -> Response {
+    let mut world = shared.lock();
     let path = request.uri().path();
     world.asked.extend(path.starts_with("/admin/").then_some(id));
+    if path == "/health" && world.breaks_once.take_if(|broken| *broken == id).is_some() {
+        return StatusCode::BAD_GATEWAY.into_response();
+    }
     let data = match (path, &world.replicas[&id]) {
-        (ClientHello::PATH, _) => return accept_link(id, request),
+        (ClientHello::PATH, _) => return accept_link(id, Arc::clone(shared), request),
         ("/health", ReplicaState { health: Ok(health), .. }) => json!(health),
         ("/admin/raft", ReplicaState { raft: Some(raft), .. }) => json!(raft),
         ("/admin/events", ReplicaState { events, .. }) => json!(events),
@@ -181,15 +188,15 @@ fn log_page(id: ReplicaId, query: &str) -> Value {
     json!([{"index": index, "term": 7, "committed": true, "kind": "mixed", "items": items}])
 }
 
-/// Over its links, replica 3 always reports that it leads.
-fn accept_link(id: ReplicaId, request: &Request) -> Response {
+/// Over its links, replica 3 reports that it leads term 7, until it has a successor.
+fn accept_link(id: ReplicaId, world: Arc<Mutex<World>>, request: &Request) -> Response {
     let cluster = "bazaar-1".parse().unwrap();
     let (response, mut link) =
         Hello::<ClientHello>::of(request, Identity::Replica(id), &cluster).unwrap().accept(&cluster);
-    let report = StatusReport {
-        role: if id == 3 { Role::Leader } else { Role::Follower },
-        leader: Some(3),
-        term: 7,
+    let report = move |leader| StatusReport {
+        role: if id == leader { Role::Leader } else { Role::Follower },
+        leader: Some(leader),
+        term: if leader == 3 { 7 } else { 8 },
         ready: true,
         is_stalled: false,
         no_space: false,
@@ -200,7 +207,7 @@ fn accept_link(id: ReplicaId, request: &Request) -> Response {
     tokio::spawn(async move {
         while let Some((message, _)) = link.receive().await {
             if matches!(message, ToReplica::CheckHealth { .. }) {
-                link.send(&Extensible(report.clone()), None);
+                link.send(&Extensible(report(world.lock().successor.unwrap_or(3))), None);
             }
         }
     });
