@@ -321,8 +321,28 @@ fn a_checkpoint_is_renamed_before_it_is_deleted() {
     assert!(!oldest.exists() && !removed.exists());
 }
 
+/// A crash, a snapshot or a query between two writes would see a position without its rows.
 #[test]
-fn a_corrupt_file_current_does_not_delete_the_state() {
+fn the_applied_changes_and_a_step_of_the_index_each_reach_the_database_in_one_write() {
+    let (_directory, state) = open();
+    let db = state.current_db();
+    let writes = || -> u64 {
+        let statistics = db.db().property_value(rocksdb::properties::DBSTATS).unwrap().unwrap();
+        let (_, counts) = statistics.split_once("Cumulative writes: ").unwrap();
+        counts.split(' ').next().unwrap().parse().unwrap()
+    };
+    let before = writes();
+    let buys = ["A", "B"].map(|stock| trade(stock, stock, Side::Buy, 1).into());
+    let operations = listed().operations.into_iter().chain(buys);
+    apply(&state, 1, &Command::new(Vec::from_iter(operations)));
+    state.flush_db().unwrap();
+    assert_eq!((writes() - before, db.totals().unwrap().orders), (1, 2));
+    state.extend_index().unwrap();
+    assert_eq!((writes() - before, indexed_orders(&state)), (2, 2));
+}
+
+#[test]
+fn a_corrupt_or_missing_file_current_does_not_delete_the_state() {
     let (directory, state) = open();
     apply(&state, 1, &listed());
     drop(state);
@@ -334,6 +354,9 @@ fn a_corrupt_file_current_does_not_delete_the_state() {
         let refused = Fault::within(&ReplicatedState::open(directory.path()).unwrap_err()).unwrap();
         assert!(refused.is_untrusted() && refused.message.contains("CURRENT"), "{refused}");
     }
+    std::fs::remove_file(&current).unwrap();
+    let refused = Fault::within(&ReplicatedState::open(directory.path()).unwrap_err()).unwrap();
+    assert_fault(&refused, FaultKind::Corrupt, &format!("cannot read {}", current.display()));
     std::fs::write(&current, "generation-1").unwrap();
     assert_eq!(ReplicatedState::open(directory.path()).unwrap().applied_index(), 1);
 }
