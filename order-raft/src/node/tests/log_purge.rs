@@ -1,4 +1,6 @@
-//! When a replica purges its log, and when it refuses to.
+//! When a replica purges its log, when it refuses to, and what a follower gets instead of the purged entries.
+
+use bazaar_protocol::status::events::EventDetails;
 
 use super::*;
 use crate::{raft::fault::Fault, state_machine::tests::bulky_trades};
@@ -48,4 +50,22 @@ async fn the_log_is_not_compacted_while_snapshots_fail_or_the_state_is_corrupt()
     cluster.write(vec![buy(1)]).await;
     state.note_old_corruption(Fault::corrupt("a bad block"));
     assert_eq!(refusal().await, "cannot compact the log: the state is corrupt, and its repair needs the log");
+}
+
+#[tokio::test]
+async fn a_follower_that_needs_purged_entries_gets_no_corrupt_snapshot() {
+    let cluster = Cluster::start(0).await;
+    let Replica { view, purger, state, .. } = &*cluster.replica;
+    in_time(purger.compact_log()).await.unwrap();
+    let (_, checkpoint) = state.generations.newest_checkpoint().unwrap();
+    std::fs::remove_file(checkpoint.join("CURRENT")).unwrap();
+    let learner = cluster.start_fake(1).await;
+    learner.respond_to(RespondsTo::StartOfLog);
+    let member = Member { peers: learner.address.to_string(), ..Member::default() };
+    in_time(view.raft.add_learner(learner.id, member, false)).await.unwrap();
+
+    let refusals = || cluster.events_where(|it| matches!(it, EventDetails::SnapshotRefused { .. }));
+    wait_until("the attempt is recorded", || !refusals().is_empty()).await;
+    let EventDetails::SnapshotRefused { by: 1, reason } = &refusals()[0] else { panic!("{:?}", refusals()) };
+    assert!(reason.contains(&format!("the checkpoint {} is corrupt", checkpoint.display())), "{reason}");
 }

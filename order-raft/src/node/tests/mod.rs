@@ -33,8 +33,8 @@ use bazaar_runtime::{Auth, Clock, HttpLimits, Tls, serve, storage::disk::Room};
 use bazaar_shop::{Cents, Command, Listing, ListingChange, Side, operation::NewBasket, order::Decision};
 use futures::future::join_all;
 use openraft::raft::{
-    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
-    VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
 };
 use tokio::{net::TcpListener, sync::watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -108,12 +108,14 @@ pub(crate) fn order_numbers(decisions: &[Decision]) -> Vec<u64> {
     decisions.iter().map(number).collect()
 }
 
-/// Which appends a follower acknowledges. The others wait until that changes.
+/// Which appends a follower acknowledges. Unless noted, the others wait until that changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum RespondsTo {
     All,
     Heartbeats,
     Nothing,
+    /// It rejects those that follow an entry, as if its log were empty.
+    StartOfLog,
 }
 
 /// Fakes a follower's Raft. It grants every vote and stores nothing.
@@ -123,11 +125,14 @@ struct FakeRaft(watch::Sender<RespondsTo>);
 impl RaftPeer for FakeRaft {
     async fn append(&self, request: AppendEntriesRequest<TypeConfig>) -> Result<AppendResult<TypeConfig>> {
         let gets_response = |responds_to: &RespondsTo| match responds_to {
-            RespondsTo::All => true,
+            RespondsTo::All | RespondsTo::StartOfLog => true,
             RespondsTo::Heartbeats => request.entries.is_empty(),
             RespondsTo::Nothing => false,
         };
-        self.0.subscribe().wait_for(gets_response).await?;
+        let responds_to = *self.0.subscribe().wait_for(gets_response).await?;
+        if let (RespondsTo::StartOfLog, Some(missing)) = (responds_to, request.prev_log_id) {
+            return Ok(Err(AppendError::Conflict { log_id: missing, hint: None }));
+        }
         Ok(Ok(request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id)))
     }
 
