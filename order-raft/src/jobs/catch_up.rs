@@ -172,7 +172,13 @@ fn since_absence(events: &[RaftEvent]) -> &[RaftEvent] {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
+    use std::{
+        sync::{
+            OnceLock,
+            atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst},
+        },
+        task::{Context, Wake, Waker},
+    };
 
     use EventDetails::{Elected, Healed, QuorumLost, SnapshotInstalled, Truncated};
 
@@ -255,6 +261,36 @@ mod tests {
         absences.absent_after.send_replace(last - 2);
         run_until(recording, "the next catch-up is recorded", || results().len() > 1).await;
         assert_eq!(results(), [(false, 0), (false, 2)], "it counts from its own absence");
+    }
+
+    #[tokio::test]
+    async fn the_pause_after_a_failed_request_starts_short_and_doubles() {
+        struct WokenAt(OnceLock<Instant>);
+
+        impl Wake for WokenAt {
+            fn wake(self: Arc<Self>) {
+                self.0.get_or_init(Instant::now);
+            }
+        }
+
+        let mut cluster = Cluster::start(0).await;
+        cluster.stop_jobs().await;
+        // This leader has no address, so each request fails at once, and each poll ends in a pause.
+        cluster.depose().await;
+        cluster.node.view.peers.get(RaftId::initial(1)).set_heard_at(Some(Instant::now()));
+        let directory = tempfile::tempdir().unwrap();
+        let absences = absences_of(&cluster, &directory);
+        let mut observing = std::pin::pin!(absences.observe(0));
+        for pause in [1, 2, 4].map(|factor| factor * RETRY_PAUSE_MIN) {
+            let woken_at = Arc::new(WokenAt(OnceLock::new()));
+            let waker = Waker::from(Arc::clone(&woken_at));
+            let began = Instant::now();
+            assert!(observing.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
+            // Timers fire in the order of their deadlines, however late that is.
+            sleep(pause).await;
+            let paused = woken_at.0.get().map(|at| *at - began);
+            assert!(paused >= Some(pause), "{paused:?} instead of {pause:?}");
+        }
     }
 
     #[tokio::test]

@@ -30,8 +30,10 @@ async fn a_replica_measures_the_disks_and_clocks_of_its_fastest_quorum() {
     let round = async |sync_times: [Duration; 2]| {
         for (peer, sync_time) in followers.iter().zip(sync_times) {
             let mut state = peer.state();
-            let (status, _) = state.status.as_mut().unwrap();
+            let (status, arrived) = state.status.as_mut().unwrap();
             (status.sync_time, status.time) = (sync_time, Timestamp::of(SystemTime::now() + 2 * AGES));
+            // The clock has run on since this reading.
+            *arrived = Instant::now() - 2 * AGES;
         }
         let job = LinkKeeper {
             view: Arc::clone(view),
@@ -60,8 +62,8 @@ async fn a_replica_measures_the_disks_and_clocks_of_its_fastest_quorum() {
     assert_eq!(*peers.quorum_round_trip.lock(), followers.iter().map(|peer| peer.round_trip()).min().unwrap());
     assert_eq!(*peers.leads_term.lock(), Some(view.status().term));
     assert!(*peers.sync_time.lock() < AGES && *peers.unsynced_for.lock() < AGES && *peers.read_wait.lock() >= AGES);
-    assert!(clock.now() > Timestamp::of(SystemTime::now() + AGES));
-    assert!(clock.now() < Timestamp::of(SystemTime::now() + 3 * AGES));
+    assert!(clock.now() > Timestamp::of(SystemTime::now() + 3 * AGES));
+    assert!(clock.now() < Timestamp::of(SystemTime::now() + 5 * AGES));
     assert!(reporter.reported.borrow().is_some());
 
     round([Duration::ZERO; 2]).await;
