@@ -159,7 +159,9 @@ mod tests {
 
         // The plan survives a restart, and other plans are rejected.
         let identity = replica_2(&directory);
-        assert_eq!(view(&identity, &ClusterClaims::default()).prepared, Some(own.clone()));
+        let BootstrapView { prepared, cluster_id, expected_cluster_id, .. } =
+            view(&identity, &ClusterClaims::default());
+        assert_eq!((prepared, cluster_id, expected_cluster_id), (Some(own.clone()), None, None), "it is no member yet");
         assert_eq!(check_step(&identity, &prepare).unwrap(), Action::Nothing);
         for step in [BootstrapStep::Prepare(other.clone()), BootstrapStep::Begin(other)] {
             assert_eq!(check_step(&identity, &step), conflict("agreed to bootstrap with a different plan"));
