@@ -155,15 +155,27 @@ async fn a_trade_is_exposed_only_after_the_frontend_has_acknowledged() {
     let Some((CatalogToFrontend::Refill(stocks), _)) = link.receive().await else { panic!("no refill") };
     assert_eq!(stocks[0].on_hand, 70);
     assert_eq!(quantity(&catalog, "/stocks/GameStart?consistency=stale").await, 70);
-    for name in ["ack_wait_seconds_count", "exposure_seconds_count", "applied_items_total"] {
+    for name in ["ack_wait_seconds_sum", "exposure_seconds_sum", "applied_items_total"] {
         assert!(catalog.metric(&format!("bazaar_catalog_{name}")).await > 0.0, "{name}");
     }
     // A scrape shows the gauges of whichever catalog in this process was scraped last.
     let shows_stocks = || async { (catalog.metric("bazaar_catalog_stocks").await > 0.0).then_some(()) };
     eventually("a scrape updates the gauges", shows_stocks).await;
     // No trade and no shutdown is needed for the copy to reach the disk.
-    let is_written = || async { (catalog.metric("bazaar_catalog_write_seconds_count").await > 0.0).then_some(()) };
+    let is_written = || async { (catalog.metric("bazaar_catalog_write_seconds_sum").await > 0.0).then_some(()) };
     eventually("the changes are flushed", is_written).await;
+    catalog.stop().await;
+}
+
+#[tokio::test]
+async fn the_time_of_an_exposure_is_recorded_although_no_frontend_is_awaited() {
+    let cluster = Cluster::start().await;
+    let directory = tempfile::tempdir().unwrap();
+    let catalog = cluster.catalog(directory.path()).await;
+    catalog.until_listed().await;
+    let before = catalog.metric("bazaar_catalog_exposure_seconds_sum").await;
+    assert_eq!(cluster.leader.buy("GameStart", 1).await.exposed, 2);
+    assert!(catalog.metric("bazaar_catalog_exposure_seconds_sum").await > before);
     catalog.stop().await;
 }
 

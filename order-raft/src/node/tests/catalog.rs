@@ -180,6 +180,34 @@ async fn an_entry_is_released_without_its_publication_once_it_and_all_before_it_
 }
 
 #[tokio::test]
+async fn each_stage_of_a_trade_is_recorded_in_its_own_metric() {
+    let cluster = Cluster::start(1).await;
+    let start = cluster.state.applied_index();
+    let mut catalog = FakeCatalog::connect(&cluster, 1, start).await.unwrap();
+    let stages = [
+        &metrics::PROPOSE_SECONDS,
+        &metrics::LOG_APPEND_SECONDS,
+        &metrics::LOG_FSYNC_SECONDS,
+        &metrics::LOG_FSYNCS,
+        &metrics::LOG_WRITES_PER_FSYNC,
+        &metrics::REPLICATE_SECONDS,
+        &metrics::APPLY_SECONDS,
+        &metrics::PUBLISH_SECONDS,
+        &metrics::RELEASE_SECONDS,
+    ];
+    let before = stages.map(events_of);
+    let exposing = async {
+        let through = catalog.next_batch().await.through;
+        catalog.confirm(through);
+    };
+    let (response, ()) = tokio::join!(in_time(cluster.node.submit(vec![buy(1)])), exposing);
+    response.unwrap();
+    for (stage, before) in stages.into_iter().zip(before) {
+        wait_until(&format!("{} grows", stage.name), || events_of(stage) > before).await;
+    }
+}
+
+#[tokio::test]
 async fn an_entry_that_changes_more_than_was_announced_waits_for_its_publication() {
     for announced in [0, 1, BASKET_LINES_MAX] {
         let cluster = Cluster::start(1).await;
