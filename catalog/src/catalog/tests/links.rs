@@ -98,6 +98,21 @@ impl Recorder for Metrics {
     }
 }
 
+/// Runs the calling test in a child process, and panics if it fails. Returns false in that child.
+fn passes_in_own_process() -> bool {
+    const CHILD_VARIABLE: &str = "CATALOG_TEST_CHILD";
+    if std::env::var_os(CHILD_VARIABLE).is_some() {
+        return false;
+    }
+    let mut child = std::process::Command::new(std::env::current_exe().unwrap());
+    // The test runner names each thread after its test.
+    child.args(["--exact", std::thread::current().name().unwrap()]).env(CHILD_VARIABLE, "1");
+    let output = child.output().unwrap();
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success() && stdout.contains(" 1 passed"), "{stdout}");
+    true
+}
+
 /// The gauges that are not zero.
 fn gauges(catalog: &Catalog) -> String {
     let recorder = Metrics::default();
@@ -148,6 +163,10 @@ async fn a_frontend_whose_message_is_too_long_keeps_its_lease_and_is_listed_as_l
 
 #[tokio::test]
 async fn a_stored_change_is_counted_once_and_a_lookup_that_waits_for_it_is_no_refusal() {
+    // A counter stays with the first recorder that it meets in its process.
+    if passes_in_own_process() {
+        return;
+    }
     // This runtime runs all of its tasks on this thread.
     let recorder = Metrics::default();
     let _recording = ::metrics::set_default_local_recorder(&recorder);
