@@ -218,6 +218,33 @@ mod tests {
         assert_eq!(with_certificate(Identity::Frontend), None);
         let message = "the certificate belongs to catalog, not to frontend".to_owned();
         assert_eq!(with_certificate(Identity::Catalog), Some((ErrorKind::Forbidden, message)));
+
+        let as_replica_2 = |owner| {
+            refusal(|request| {
+                *request = Hello { from: Identity::Replica(2), ..hello() }.request("host").map(Into::into);
+                request.extensions_mut().insert(Peer(owner));
+            })
+        };
+        assert_eq!(as_replica_2(Identity::Replica(2)), None);
+        for owner in [OWN, Identity::Replica(3), Identity::Frontend, Identity::Operator, Identity::Monitor] {
+            let message = format!("the certificate belongs to {owner}, not to replica-2");
+            assert_eq!(as_replica_2(owner), Some((ErrorKind::Forbidden, message)));
+        }
+    }
+
+    #[test]
+    fn a_hello_must_be_meant_for_this_process_and_then_for_this_cluster() {
+        let meant_for = |to, cluster: &str| {
+            let hello = Hello { to, cluster: Some(cluster.parse().unwrap()), ..hello() };
+            refusal(|request| *request = hello.request("host").map(Into::into))
+        };
+        assert_eq!(meant_for(OWN, "a"), None);
+        let message = "replica-1 belongs to cluster a, not to b".to_owned();
+        assert_eq!(meant_for(OWN, "b"), Some((ErrorKind::WrongCluster, message)));
+        for (to, cluster) in [(Identity::Replica(2), "a"), (Identity::Replica(2), "b"), (Identity::Catalog, "a")] {
+            let message = format!("this is the address of replica-1, not of {to}");
+            assert_eq!(meant_for(to, cluster), Some((ErrorKind::NotFound, message)));
+        }
     }
 
     #[test]

@@ -137,6 +137,28 @@ mod tests {
     }
 
     #[test]
+    fn every_tls_file_is_relative_to_the_configuration_unless_an_argument_names_it() {
+        let section = "[tls]\nca = 'a'\ncertificate = 'b'\nkey = 'c'\npublic_certificate = 'd'\npublic_key = 'e'";
+        let files = |arguments| {
+            let tls = applied(&arguments, section).unwrap().tls.unwrap();
+            [tls.ca, tls.certificate, tls.key, tls.public_certificate.unwrap(), tls.public_key.unwrap()]
+        };
+        assert_eq!(files(SecurityArgs::default()), ["a", "b", "c", "d", "e"].map(|file| format!("/etc/bazaar/{file}")));
+        let own = ["v", "w", "x", "y", "z"];
+        let [tls_ca, tls_certificate, tls_key, tls_public_certificate, tls_public_key] =
+            own.map(|file| Some(file.into()));
+        let given = SecurityArgs {
+            tls_ca,
+            tls_certificate,
+            tls_key,
+            tls_public_certificate,
+            tls_public_key,
+            ..SecurityArgs::default()
+        };
+        assert_eq!(files(given), own);
+    }
+
+    #[test]
     fn arguments_can_enable_tls_but_must_be_complete() {
         let file = |name: &str| Some(name.to_owned());
         let half = SecurityArgs { tls_ca: file("a"), tls_key: file("k"), ..SecurityArgs::default() };

@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     fn hosts(settings: &str, listener: &str) -> AllowedHosts {
-        let replica = "[[replica]]\nid = 1\nservice = 'a.example:1'\npeers = 'a.example:2'\nadmin = 'a.example:3'";
+        let replica = "[[replica]]\nid = 1\nservice = 'a.example:1'\npeers = 'b.example:2'\nadmin = 'c.example:3'";
         let config = ClusterConfig::parse(&format!("{settings}\n{replica}")).unwrap();
         ClusterNames::of(&config).allowed_at(listener.parse().unwrap())
     }
@@ -142,6 +142,17 @@ mod tests {
         }
         assert!(!hosts("", "127.0.0.1").contains("evil.example"));
         assert!(hosts("", "0.0.0.0").contains("any.example"));
+    }
+
+    #[test]
+    fn the_host_of_every_configured_listener_is_known() {
+        let second = "[[replica]]\nid = 2\nservice = 'd.example:1'\npeers = 'e.example:2'\nadmin = 'f.example:3'";
+        let allowed = hosts(&format!("[catalog]\nservice = 'g.example:4'\n{second}"), "127.0.0.1");
+        for letter in 'a'..='h' {
+            let request = Request::get("/").header("host", format!("{letter}.example:3")).body(().into()).unwrap();
+            let reason = check(&request, &allowed, false).err().and_then(|reason| reason.split(';').next());
+            assert_eq!(reason, (letter == 'h').then_some("unknown host name"), "{letter}");
+        }
     }
 
     #[test]

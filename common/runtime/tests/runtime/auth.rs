@@ -1,6 +1,6 @@
 //! Token tests.
 
-use std::fs;
+use std::{fs, time::Instant};
 
 use axum::{
     Router,
@@ -272,5 +272,24 @@ fn an_action_is_logged_with_its_token_and_a_refusal_is_shortened_and_counted_by_
         for kind in ["forbidden", "unauthenticated"] {
             assert_eq!(metric(&format!("bazaar_auth_refusals_total{{kind=\"{kind}\"}}")), Some(1.0), "{kind}");
         }
+    });
+}
+
+#[test]
+fn a_flood_of_refusals_logs_five_lines_in_ten_seconds_but_all_are_counted() {
+    alone(async || {
+        telemetry::begin(&[]);
+        let dir = TempDir::new().unwrap();
+        let routes = Router::new().route("/", any(async || ()));
+        let address = listen(auth(&dir, false).guard(|_| Some(Permission::Trade), routes)).await;
+        let start = Instant::now();
+        for _ in 0..12 {
+            send(address, "POST /", "").await;
+        }
+        let intervals = 1 + start.elapsed().as_secs() / 10;
+        let lines = logged();
+        let refusals = lines.iter().filter(|line| line.contains("access refused")).count() as u64;
+        assert!((5..=5 * intervals).contains(&refusals), "{lines:?}");
+        assert_eq!(metric("bazaar_auth_refusals_total{kind=\"unauthenticated\"}"), Some(12.0));
     });
 }
