@@ -162,7 +162,7 @@ impl Resolve for Resolver {
 
 #[cfg(test)]
 mod tests {
-    use tokio::sync::oneshot;
+    use tokio::{net::TcpListener, sync::oneshot};
 
     use super::*;
 
@@ -198,6 +198,24 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_lookup_is_repeated_once_its_result_is_no_longer_fresh() {
+        let names = Names { entries: Mutex::default(), fresh_for: Duration::from_millis(5) };
+        for first in [Err(io::Error::other("no such name")), Ok(addresses(1))] {
+            names.entries.lock().clear();
+            let _ = names.find("peer", async |_| first).await;
+            let ended = Instant::now();
+            crate::testing::wait_until("the result is stale", || ended.elapsed() >= names.fresh_for).await;
+            let mut is_repeated = false;
+            let look_up = |_| {
+                is_repeated = true;
+                async { Ok(addresses(2)) }
+            };
+            let found = names.find("peer", look_up).await;
+            assert!(is_repeated && found.is_ok(), "{found:?}");
+        }
+    }
+
+    #[tokio::test]
     async fn the_previous_result_is_used_while_a_lookup_is_slow_or_fails() {
         let names = Names { entries: Mutex::default(), fresh_for: Duration::ZERO };
         assert_eq!(names.find("peer", async |_| Ok(addresses(1))).await.unwrap(), addresses(1));
@@ -229,6 +247,24 @@ mod tests {
             // The client rejects this scheme before it looks anything up.
             assert!(send(crate::Caller::new().get("ftp://localhost")).await.unwrap_err().is_builder());
             assert!(NAMES.is_known("localhost"));
+        });
+    }
+
+    #[test]
+    fn connections_and_requests_look_up_their_host_through_the_cache() {
+        crate::testing::alone(async || {
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let address = format!("localhost:{}", listener.local_addr().unwrap().port());
+            tokio::spawn(async move {
+                loop {
+                    drop(listener.accept().await);
+                }
+            });
+            let was_cached = || NAMES.entries.lock().remove("localhost").is_some();
+            let _ = crate::connection::connect(&address).await;
+            assert!(was_cached(), "a connection");
+            let _ = crate::Caller::new().get(format!("http://{address}")).send().await;
+            assert!(was_cached(), "a request");
         });
     }
 }
