@@ -267,6 +267,21 @@ mod tests {
     }
 
     #[test]
+    fn a_message_has_the_url_the_cause_and_the_request_id() {
+        for (failure, expected) in [
+            (Failure::Refused("unknown host".into()), "cannot connect to u: unknown host (request r)"),
+            (Failure::Timeout, "u: timeout (request r)"),
+            (Failure::Broken("reset".into()), "u: reset (request r)"),
+            (Failure::Foreign { status: 502, text: "of a proxy".into() }, "u: status 502: of a proxy (request r)"),
+        ] {
+            let last = Box::new(LastAttempt { url: "u".into(), request_id: "r".into(), failure });
+            assert_eq!(Error::from(last.clone()).to_string(), expected);
+            let unknown = Error::of_change(&IdempotencyKey::new("k").unwrap(), last, true);
+            assert_eq!(unknown.to_string(), format!("outcome unknown: {expected}; retry safely with the key 'k'"));
+        }
+    }
+
+    #[test]
     fn an_error_chain_names_the_cause_once() {
         let last = Box::new(LastAttempt { url: "u".into(), request_id: "r".into(), failure: Failure::Timeout });
         for error in [Error::UnknownOutcome { key: IdempotencyKey::new("k").unwrap(), last: last.clone() }, last.into()]

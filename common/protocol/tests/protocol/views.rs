@@ -1,7 +1,7 @@
 //! Requests and stored records in their JSON form, with every field.
 
 use bazaar_protocol::api::{
-    KeyedTradeBody, OrderView, TradeBody,
+    KeyedTradeBody, OrderView, StockView, TradeBody,
     admin::InventoryStock,
     baskets::{BasketBody, BasketReturn, BasketView},
     events::EventView,
@@ -125,6 +125,10 @@ fn other_events_show_their_hold_or_their_stock() {
         "open": true, "sellers": "owners", "max_quantity": 20, "max_per_account": 8,
     });
     assert_eq!(sent(&InventoryStock::from(&stock).view()), expected_stock);
+    assert_eq!(sent(&StockView::from(&stock)), expected_stock);
+    // After a count, more units can be held than exist.
+    let counted = StockView::from(&Stock { on_hand: 3, is_open: false, ..stock });
+    assert_eq!((counted.quantity, counted.on_hand, counted.held, counted.open), (0, 3, 4, false));
     assert!(InventoryStock::from(&Stock { is_removed: true, ..stock }).removed);
     expected_stock["removed"] = json!(false);
 
