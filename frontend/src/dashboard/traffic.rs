@@ -193,6 +193,17 @@ mod tests {
     }
 
     #[test]
+    fn hits_misses_and_bypasses_are_all_lookups() {
+        let counts =
+            [(metrics::CACHE_HITS.name, 2), (metrics::CACHE_MISSES.name, 5), (metrics::CACHE_BYPASSES.name, 9)];
+        let lines = counts.map(|(name, count)| format!("{name} {count}"));
+        let mut meter = Meter::default();
+        meter.read(0.0, Counters::default());
+        let traffic = meter.read(1_000.0, Counters::parse(&lines.join("\n")));
+        assert_eq!((traffic.lookups.per_second, traffic.cached), (16.0, Some(0.125)));
+    }
+
+    #[test]
     fn quantiles_cover_only_the_requests_between_two_readings() {
         let mut meter = Meter::default();
         meter.read(0.0, Counters::parse(&text(0, 0, 1_000, 0)));

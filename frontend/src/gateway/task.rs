@@ -390,7 +390,7 @@ fn route(directory: &Directory) -> Result<Route, ApiError> {
 
 #[cfg(test)]
 mod tests {
-    use bazaar_protocol::{ErrorKind, config::ClusterConfig, query::NewestOrder};
+    use bazaar_protocol::{CommitStatus, ErrorKind, config::ClusterConfig, query::NewestOrder};
     use bazaar_runtime::{
         http::fair::{Client, Pool},
         security::tls::Connector,
@@ -429,5 +429,29 @@ mod tests {
         assert_eq!(signals(&task), [Signal::None; 4]);
         let recorded = Vec::from_iter(outages.lock().all().map(|it| (it.lost, it.successor, it.waited_from.is_some())));
         assert_eq!(recorded, [(2, Some(3), true)]);
+    }
+
+    /// Timers fire in the order of their deadlines, however slow the machine is.
+    #[tokio::test]
+    async fn a_deadline_cuts_the_idle_sleep_short() {
+        let silent = [(); 3].map(|()| std::net::TcpListener::bind("127.0.0.1:0").unwrap());
+        let [service, peers, admin] = silent.each_ref().map(|listener| listener.local_addr().unwrap());
+        let replica = format!("[[replica]]\nid = 1\nservice = '{service}'\npeers = '{peers}'\nadmin = '{admin}'");
+        let replicas = Replicas::new(&ClusterConfig::parse(&replica).unwrap(), Connector::default(), None, None);
+        let task = GatewayTask::new(Duration::from_millis(10), replicas, Clock::start(), SharedOutages::default());
+        let (inboxes, work) = task.start();
+        let mut work = std::pin::pin!(work);
+        let (reply, response) = oneshot::channel();
+        let places = Pool::new(10).try_take_one(&Client::current()).unwrap();
+        assert!(inboxes.operations.send((vec![trade("a")], PendingResponse::new(reply, places))).is_ok());
+        // The trade's deadline must start before the other timer.
+        assert!(futures::poll!(&mut work).is_pending());
+        let result = tokio::select! {
+            biased;
+            () = work => panic!("the task has ended"),
+            result = response => result.unwrap(),
+            () = tokio::time::sleep(IDLE_SLEEP / 2) => panic!("the task has slept through the deadline"),
+        };
+        assert_eq!(result.unwrap_err().outcome, Some(CommitStatus::NotApplied));
     }
 }
