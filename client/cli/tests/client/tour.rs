@@ -26,14 +26,25 @@ const TOUR: [&str; 5] = ["tour", "--config", "config/cluster.toml", "--data", "d
 
 /// A directory with the configuration of a cluster that replica 1 leads. Each follower has some routes of its own.
 async fn cluster(catalog: &Fake, followers: impl IntoIterator<Item = Router>) -> TempDir {
+    cluster_led_by(1, 0, catalog, [Router::new()].into_iter().chain(followers)).await
+}
+
+/// Like [`cluster`], with routes for all replicas. The log of the `leader` has `ahead` more entries than the others.
+async fn cluster_led_by(
+    leader: u64,
+    ahead: usize,
+    catalog: &Fake,
+    replicas: impl IntoIterator<Item = Router>,
+) -> TempDir {
     let mut config = format!("[catalog]\nservice = '{}'\n", catalog.address);
-    for (id, routes) in (1..).zip([Router::new()].into_iter().chain(followers)) {
+    for (id, routes) in (1..).zip(replicas) {
         let state = catalog.clone();
         let health = get(async move || {
             let orders = state.state().orders.len();
+            let (role, log_end) = if id == leader { ("leader", orders + ahead) } else { ("follower", orders) };
             Json(json!({"data": {
-                "id": id, "role": if id == 1 { "leader" } else { "follower" }, "leader": 1, "term": 5, "ready": true,
-                "quorum_ack_age_ms": 3, "last_log_index": orders, "committed": orders, "applied": orders,
+                "id": id, "role": role, "leader": leader, "term": 5, "ready": true,
+                "quorum_ack_age_ms": 3, "last_log_index": log_end, "committed": orders, "applied": orders,
                 "orders": orders, "cluster_version": 1, "binary_version": 1, "corrupt_copies": 0, "uptime_ms": 9000,
             }}))
         });
@@ -175,9 +186,10 @@ async fn the_tour_needs_three_replicas_and_a_first_trade() {
     ended(&tour(&fake, &two, &[]).await, 1, "the tour needs 3 replicas, but the cluster has 2");
     assert!(fake.state().keys.is_empty());
 
-    let three = cluster(&fake, [Router::new(), Router::new()]).await;
+    // The trade's key has the end of the leader's log.
+    let three = cluster_led_by(2, 7, &fake, [Router::new(), Router::new(), Router::new()]).await;
     let closed = Router::new().route("/orders", post(async || error(ErrorKind::StockClosed)));
-    ended(&tour(&fake.overriding(closed).await, &three, &[]).await, 1, " 3 --key tour-0' failed with exit code 4");
+    ended(&tour(&fake.overriding(closed).await, &three, &[]).await, 1, " 3 --key tour-7' failed with exit code 4");
     assert_eq!(fake.state().keys.len(), 2, "one stock is added and removed");
 
     let rejection = json!({"data": {"type": "rejection", "rejection": {"kind": "stock_closed", "message": "closed"}}});

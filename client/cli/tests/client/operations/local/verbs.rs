@@ -1,6 +1,6 @@
 //! The subcommands of `bazaar cluster` that act on running processes.
 
-use std::{fs, process::Stdio, time::SystemTime};
+use std::{fs, os::fd::AsFd, process::Stdio, time::SystemTime};
 
 use bazaar_cli::api::election::now;
 use bazaar_protocol::{
@@ -9,10 +9,11 @@ use bazaar_protocol::{
     status::events::{CaughtUp, EventDetails, RaftEvent},
     text::shell_word,
 };
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 use serde_json::{Value, json};
 use tokio::{
-    io::{AsyncBufReadExt, BufReader},
+    io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
+    net::TcpListener,
     process::Command,
 };
 
@@ -131,6 +132,31 @@ async fn a_replica_that_was_started_by_hand_keeps_its_data() {
     local.start(label).await;
     printed(&local.run("cluster stop 3").await, 0, "replica-3 is not running; nothing changed");
     assert_eq!(local.alive(), [true; 2]);
+}
+
+#[tokio::test]
+#[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "reads the environment of a shell")]
+async fn a_suspended_replica_that_was_started_by_hand_is_not_resumed() {
+    let local = Local::with(&["replica-1"]).await;
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    let file = local.scripted.path("cluster.toml");
+    let moved = fs::read_to_string(&file).unwrap().replace(&local.config.replicas[1].service.to_string(), &address);
+    fs::write(file, moved).unwrap();
+    local.listens("replica-2", &format!("service {address}"));
+    let socket = listener.as_fd().try_clone_to_owned().unwrap();
+    let shell = Command::new("sh").args(["-c", "kill -STOP $$"]).stdin(socket).kill_on_drop(true).spawn().unwrap();
+    let pid = shell.id().unwrap();
+    assert!(waitpid(Pid::from_raw(pid.cast_signed()), WaitOptions::UNTRACED).unwrap().unwrap().1.stopped());
+    // The test responds for the shell, to spare the command its timeout. By then, only the shell has the listener.
+    tokio::spawn(async move {
+        let mut lines = BufReader::new(listener.accept().await.unwrap().0).lines();
+        drop(listener);
+        while !lines.next_line().await.unwrap().unwrap().is_empty() {}
+        lines.get_mut().write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n").await.unwrap();
+    });
+    let output = local.run("cluster resume 2").await;
+    ended(&output, 1, &format!("replica-2 is suspended (pid {pid}), but 'bazaar cluster' did not start it"));
 }
 
 #[tokio::test]
@@ -348,4 +374,20 @@ async fn a_cluster_without_tls_ignores_the_credentials_of_another_in_the_shell()
     let local = Local::with(&ALL).await;
     let output = in_time(local.command("cluster status").env("BAZAAR_CA", "other.pem").output()).await.unwrap();
     printed(&output, 0, "replica 1 leads");
+}
+
+#[tokio::test]
+async fn a_cluster_with_tls_takes_its_credentials_from_the_flags_before_the_configuration() {
+    let local = Local::with(&[]).await;
+    let file = local.scripted.path("cluster.toml");
+    let tls = "\n[tls]\nca = 'configured.pem'\ncertificate = 'c.pem'\nkey = 'c.key'\n";
+    fs::write(&file, fs::read_to_string(&file).unwrap() + tls).unwrap();
+    // None of the files exists, so the error names the one that the command has chosen.
+    for (line, code, reason) in [
+        ("cluster status", 1, "configured.pem"),
+        ("cluster status --ca own.pem", 1, "own.pem"),
+        ("cluster status --certificate own.pem", 2, "--certificate and --certificate-key must be given together"),
+    ] {
+        ended(&local.run(line).await, code, reason);
+    }
 }
