@@ -12,6 +12,7 @@ test("a token is sent without TLS only if the user allows it, and a refused one 
   await page.pass(2000);
   assert.deepEqual(page.requests.map(({ headers }) => headers.Authorization), ["Bearer old", undefined]);
   assert.deepEqual(["#main", "#sign-in", "#over-http"].map((css) => page.find(css).hidden), [true, false, false]);
+  assert.equal(page.text("#sign-in-error"), "unauthenticated");
   await page.type("#token", "new");
   await page.fire("#sign-in", "submit");
   assert.match(page.text("#sign-in-error"), /unencrypted to shop.test/);
@@ -87,7 +88,8 @@ test("the selected log entry is read again until it is committed", async () => {
   const page = await open({ "/ui/log/1/1": slow, "/ui/log/1/2": entry(3) }, { hash: "" });
   const cell = (index, attributes = "") => `<td ${attributes}><a class="cell" href="/ui/log/1/${index}"></a></td>`;
   await page.push("log", `<table><tr>${cell(1)}<td></td>${cell(9, "hidden")}${cell(2)}</tr></table>`);
-  await page.fire("a.cell", "keydown", { key: "ArrowRight" });
+  assert.equal(await page.fire("a.cell", "keydown", { key: "Tab" }), true);
+  assert.equal(await page.fire("a.cell", "keydown", { key: "ArrowRight" }), false);
   assert.match(page.document.activeElement.href, /1\/2$/);
   await page.click("a.cell");
   await page.push("state", "");
@@ -99,4 +101,66 @@ test("the selected log entry is read again until it is committed", async () => {
   for (let count = 0; count < 2; count++) await page.push("state", "");
   assert.equal(page.text("#entry"), "term 4.This overwrote the entry of term 3 that you selected.");
   assert.equal(page.sent("/ui/log/1/2").length, 2);
+});
+
+test("the header says who is signed in, and offers a visitor who cannot trade to sign in", async () => {
+  const page = await open();
+  for (const [data, shown, mayTrade] of [
+    [{ scopes: ["read"] }, "Sign in", false],
+    [{ scopes: TRADER.scopes }, "", true],
+    [{ name: "clerk", scopes: ["read"] }, "clerk (cannot trade)", false],
+    [TRADER, "till", true],
+    [undefined, "Sign in", true],
+  ]) {
+    page.routes["/token"] = data ? { data } : REFUSAL;
+    await page.setHidden(false);
+    const visible = page.all("#sender, #sign-in button").filter((it) => it.checkVisibility());
+    assert.deepEqual([visible.map((it) => it.textContent).join(), page.find("#views").hidden], [shown, !data]);
+    if (data) assert.equal(page.document.body.classList.contains("may-trade"), mayTrade);
+  }
+  assert.equal(page.document.activeElement.id, "token");
+  assert.deepEqual(page.sent("/ui/events").map(({ signal }) => signal.aborted), [true, true, true, true, true]);
+  page.requests.length = 0;
+  await page.skip(5000);
+  assert.deepEqual([page.requests, page.find("#disconnected").hidden], [[], true]);
+});
+
+test("a page reconnects once a second, and is stale only until its next event", async () => {
+  const page = await open({}, { hash: "" });
+  const state = () => [page.document.body.className, page.text("#disconnected").split(".")[0]];
+  page.routes["/token"] = failure(503, "overloaded");
+  page.events.close();
+  await page.pass(5000);
+  assert.deepEqual([page.sent("/token").length, page.sent("/ui/events").length], [6, 1]);
+  assert.deepEqual(state(), ["may-trade stale", "Disconnected: no connection to the frontend"]);
+  page.routes["/token"] = { data: TRADER };
+  await page.pass(1000);
+  await page.push("traffic", "");
+  assert.deepEqual(state(), ["may-trade", ""]);
+});
+
+test("logs that are held still keep their entry, while the rest of the page goes on", async () => {
+  const page = await open({ "/ui/log/1/1": "no article" }, { hash: "" });
+  const log = (text) => page.push("log", `<a class="cell" href="/ui/log/1/1">${text}</a>`);
+  const shown = () => [page.text("#part-log"), page.text("#part-state"), page.sent("/ui/log/1/1").length];
+  await log("first");
+  // These keys open the entry in another tab or window.
+  for (const key of ["ctrlKey", "metaKey", "shiftKey"]) assert.equal(await page.click("a.cell", { [key]: true }), true);
+  assert.deepEqual([await page.click("a.cell"), page.text("#entry")], [false, "Cannot load this entry."]);
+  await page.click("#hold");
+  await log("second");
+  await page.push("state", "fresh");
+  assert.deepEqual(shown(), ["first", "fresh", 1]);
+  await page.click("#hold");
+  assert.deepEqual(shown(), ["second", "fresh", 1]);
+  await log("third");
+  await page.click("#hold");
+  await page.click("#hold");
+  await page.push("state", "fresh");
+  assert.deepEqual(shown(), ["third", "fresh", 2]);
+
+  page.events.close();
+  await page.pass(1000);
+  await page.push("state", "reset");
+  assert.deepEqual([page.text("#entry"), ...shown()], ["", "third", "reset", 2]);
 });

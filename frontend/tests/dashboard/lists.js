@@ -173,3 +173,42 @@ test("the order with the focus stays in the list, unless the cluster was restore
   await page.skip(1000);
   assert.deepEqual([rowsOf(page, "orders"), page.document.activeElement.id], ["3 2", "orders"]);
 });
+
+test("an empty list says so, and a row leaves out the account that was entered", async () => {
+  const none = { data: [] };
+  const page = await open({ "/stocks": none, "/baskets": none, "/orders": none, "/accounts/ada": { data: { positions: [] } } });
+  const texts = () => ["stocks", "holds", "orders", "positions"].map((list) => page.text(`#${list}-list`));
+  assert.deepEqual(texts(), ["No stocks yet.", "No open holds.", "No orders yet.", "Enter an account to see what it owns."]);
+  assert.match(page.text("#basket-list"), /^Add stocks/);
+  await page.type("#account", "ada");
+  assert.deepEqual(texts().slice(1), ["Loading …", "Loading …", "Loading …"]);
+  await page.pass(200);
+  assert.deepEqual(texts().slice(1), ["No open holds of ada.", "No orders of ada yet.", "ada has no positions."]);
+
+  Object.assign(page.routes, {
+    "/stocks": { data: [stock("Mug", { sellers: "owners", max_per_account: 1000, quantity: 1, on_hand: 1, held: 1 })] },
+    "/baskets": { data: [hold(1, { account: "ada" })] },
+    "/orders": { data: [order(1, { account: "ada", type: "sell" })] },
+  });
+  await page.skip(1000);
+  assert.deepEqual(texts().slice(0, 3), [
+    "Stock Price Available Actions Mug 1,000 per account · only owners sell 1.15 1 1 held Buy Add",
+    "Basket Time left Actions 2 × Mug basket 1 · total 2.30 9:58 Confirm Change Cancel",
+    "Order Price Actions sold 2 Mug order 1 · 2020-01-02 03:04:05 UTC 1.15",
+  ]);
+});
+
+test("a history shows only the events of the stock that was chosen last", async () => {
+  const changes = [{ name: "Mug", on_hand: -1, held: 0 }];
+  const event = { number: 1, time: "2020-01-02T03:04:05Z", type: "order", token: "till", reference: "gift", changes };
+  const page = await open({ "/events": { data: [event], next_after: 1 } });
+  assert.deepEqual([page.find("#history").hidden, page.sent("/events")], [true, []]);
+  assert.equal(await page.click("[data-key=Mug] a"), false);
+  assert.equal(page.find("#history").hidden, false);
+  assert.equal(page.text("#events tbody"), "Mug: order 2020-01-02 03:04:05 UTC · till · gift −1");
+  await page.click("#events [data-action=next]");
+  page.routes["/events"] = { data: [] };
+  await page.click("[data-key=Pen] a");
+  assert.deepEqual(page.sent("/events").map(({ query }) => [query.name, query.after]), [["Mug", undefined], ["Mug", "1"], ["Pen", undefined]]);
+  assert.equal(page.text("#events-list"), "No events.");
+});

@@ -8,3 +8,4 @@ import "./lists.js";
 import "./operations.js";
 import "./playground.js";
 import "./replay.js";
+import "./results.js";

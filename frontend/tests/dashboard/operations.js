@@ -12,6 +12,7 @@ const wanted = (name, quantity, type = "buy", price = 1.15) => ({ name, type, qu
 
 test("an operation keeps its key until a response decides it", async () => {
   const page = await open();
+  page.window.Date.now = () => 0x0123_4567_89ab;
   page.routes["/stocks"] = pending();
   const LOST = { error: "from a proxy" };
   const refusals = ["invalid_request", "forbidden", "wrong_cluster", "upgrading"].map((it) => failure(400, it, "unknown"));
@@ -30,7 +31,7 @@ test("an operation keeps its key until a response decides it", async () => {
     const keys = keysOf(page);
     const situation = JSON.stringify(responses);
     assert.deepEqual(keys, responses.map(() => keys[0]), situation);
-    assert.match(keys[0], /^[\da-f]{8}-[\da-f]{4}-7[\da-f]{3}-[89ab][\da-f]{3}-[\da-f]{12}$/);
+    assert.match(keys[0], /^01234567-89ab-7[\da-f]{3}-[89ab][\da-f]{3}-[\da-f]{12}$/);
     assert.equal(page.find("#trade-again").hidden, isDecided, situation);
     if (!isDecided) await page.click("#trade-forget");
     assert.equal(page.window.localStorage.length, 0);

@@ -53,3 +53,52 @@ test("a replay moves within its failover, and ends after the last step or with t
   }
   assert.deepEqual([page.text("#replay"), page.text("#replay-caption")], ["Replay: step 1 of 3 picture b1", "b1. Why."]);
 });
+
+test("the buttons, the focus and the tab stops follow the step that is shown", async () => {
+  const page = await open({}, { hash: "" });
+  await page.push("failovers", failover("div", "a") + failover("details", "b"));
+  const key = (key) => () => page.fire(".step[aria-current]", "keydown", { key });
+  const press = (css) => () => (page.find(css).focus(), page.click(css));
+  // The play button, the tab stops, and what has the focus.
+  for (const [act, expected] of [
+    [press("li + li .step"), "Play, a2 b1, a2"],
+    [async () => assert.equal(await key("ArrowRight")(), false), "Play, a3 b1, a3"],
+    [key("ArrowLeft"), "Play, a2 b1, a2"],
+    [key("Escape"), "Replay, a1 b1, a2"],
+    [press("#replay-play"), "Pause, a1 b1, Pause"],
+    [press("#replay-next"), "Play, a2 b1, Next"],
+    [press("#replay-play"), "Pause, a2 b1, Pause"],
+    [press("#replay-end"), "Replay, a1 b1, Replay"],
+  ]) {
+    await act();
+    const stops = page.all(".step").filter((step) => step.tabIndex === 0).map((step) => step.textContent);
+    assert.equal(`${page.text("#replay-play")}, ${stops.join(" ")}, ${page.document.activeElement.textContent}`, expected);
+    const isReplaying = !expected.startsWith("Replay");
+    assert.deepEqual([page.find("#cluster-view").matches(".replaying"), Boolean(page.text("#replay-caption"))], [isReplaying, isReplaying]);
+  }
+});
+
+test("the list scrolls to the step that is shown, and to the top only for a new failover", async () => {
+  const page = await open({}, { hash: "" });
+  const list = page.find("#part-failovers");
+  // The list shows one step at a time.
+  page.window.Element.prototype.getBoundingClientRect = function () {
+    const top = this === list ? 100 : 100 + 10 * page.all(".step").indexOf(this) - list.scrollTop;
+    return { top, bottom: top + 10 };
+  };
+  const push = (markup) => () => page.push("failovers", markup);
+  const reading = (key) => push(failover("div", key) + "<details open></details>");
+  for (const [index, [act, expected]] of [
+    [reading("a"), 0],
+    [() => (list.scrollTop = 7), 7],
+    [reading("a"), 7],
+    [reading("b"), 0],
+    [push(failover("div", "c")), 20],
+    [() => page.click("#replay-next"), 0],
+    [() => page.click("#replay-next"), 10],
+    [push(failover("div", "c")), 10],
+  ].entries()) {
+    await act();
+    assert.equal(list.scrollTop, expected, `action ${index}`);
+  }
+});
