@@ -17,6 +17,7 @@ from pathlib import Path
 from unittest.mock import patch
 from urllib.parse import parse_qsl, urlencode, urlsplit
 
+import stock_bazaar
 from stand_ins import Server, response, then_hang_up
 from stock_bazaar import AsyncBazaar, Bazaar, BazaarError, Rejected, _async_pool, _calls, _sockets, response_info
 
@@ -72,7 +73,8 @@ def script(server, *replies):
 
 
 def typed(content_type, status=200):
-    return response(status, b"text").replace(b"application/json", content_type)
+    """The empty line would end a message of a stream."""
+    return response(status, b"text\n\n").replace(b"application/json", content_type)
 
 
 def reply_of(text):
@@ -231,6 +233,7 @@ async def invalid_settings_and_numbers_are_refused(client):
         await failure("the token is empty or has invalid characters", client, server.url, token=token)
     for seconds in [-1, float("nan")]:
         await failure("retry_seconds: expected", client, server.url, retry_seconds=seconds)
+    assert not hasattr(stock_bazaar, "AsyncBazar")
     bazaar = client(server.url)
     await failure("not JSON compliant", bazaar.create_order, {"limit_price": float("nan")}, key="k")
     await failure("not JSON serializable", bazaar.create_order, {"limit_price": {1}}, key="k")

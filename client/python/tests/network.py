@@ -147,13 +147,36 @@ def an_interim_response_is_skipped(client):
 
 def a_wrong_certificate_fails_at_once(client):
     server = secure_server()
-    assert buy(client(server.url, ca=CA))
+    resolver.names["shop.test."] = ["127.0.0.1"]
+    assert buy(client(server.url, ca=CA)) and buy(client(f"https://shop.test.:{server.port}", ca=CA))
     failure(BazaarError, "certificate verify failed", buy, client(server.url))
     failure(BazaarError, "mismatch", buy, client(f"https://127.0.0.1:{server.port}", ca=CA))
     public = Server(tls=tls_context(PUBLIC, "shop.test"), host="shop.test")
     assert buy(client(public.url))
     failure(BazaarError, "certificate verify failed", buy, client(public.url, ca=CA))
-    assert len(server.requests) == len(public.requests) == 1 and not retries
+    assert (len(server.requests), len(public.requests)) == (2, 1) and not retries
+
+
+def a_handshake_that_is_cut_or_stalls_has_sent_nothing(client):
+    refusing = Server(response(401, b'{"error":{"kind":"unauthenticated","message":"no token"}}'))
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+
+        def hang_up():
+            with listener.accept()[0] as connection:
+                connection.shutdown(socket.SHUT_WR)
+                while connection.recv(65536):
+                    pass
+
+        in_thread(hang_up)
+        url = f"https://shop.test:{listener.getsockname()[1]}"
+        failure(BazaarError, "no token", buy, client(url, refusing.url, ca=CA))
+        assert "cannot connect: " in retries[0] and "check the URL" not in retries[0], retries
+        for proxy, words in [("", "connect: "), (Server(b"HTTP/1.1 200 OK\r\n\r\n").url, "connect through the proxy: ")]:
+            os.environ["HTTPS_PROXY"] = proxy
+            retries.clear()
+            with patch.object(_sockets if client is Bazaar else _async_pool, "CONNECT_SECONDS_MAX", 0.05):
+                failure(BazaarError, "no token", buy, client(url, refusing.url, ca=CA))
+            assert words + "timed out" in retries[0], retries
 
 
 def a_server_that_wants_a_client_certificate_fails_at_once(client):
@@ -176,6 +199,11 @@ def a_proxy_gets_its_password_and_never_the_token(client):
         assert not any("Proxy-Authorization" in request.headers for request in server.requests)
         assert next(bazaar.stream_orders())[0] == "1@c"
         bazaar.close()
+    for given, sent in [("key@", b"key:"), (":pass@", b":pass"), ("", None)]:
+        proxy = Server(response(403))
+        os.environ["HTTPS_PROXY"] = proxy.url.replace("//", f"//{given}")
+        failure(BazaarError, "status 403", buy, client(server.url, ca=CA))
+        assert proxy.requests[0].headers.get("Proxy-Authorization") == (sent and f"Basic {base64.b64encode(sent).decode()}")
     assert "shop.test" not in resolver.asked and not retries
 
 
@@ -338,6 +366,13 @@ def a_stream_survives_any_cut(client):
             assert next(stream)[0] == "2@c"
         assert "after=1%40c " in server.requests[1].line
         bazaar.close()
+
+
+def a_stream_that_is_not_utf8_is_read_again(client):
+    server = Server(STREAM + event(1).replace("é".encode(), b"\xff"), STREAM + event(1))
+    bazaar = client(server.url)
+    assert next(bazaar.stream_orders())[1]["name"] == "é" and len(retries) == 1
+    bazaar.close()
 
 
 def a_connection_is_kept_unless_the_frontend_is_unavailable(client):
@@ -543,6 +578,7 @@ for test in [
     a_redirect_is_not_followed,
     an_interim_response_is_skipped,
     a_wrong_certificate_fails_at_once,
+    a_handshake_that_is_cut_or_stalls_has_sent_nothing,
     a_server_that_wants_a_client_certificate_fails_at_once,
     a_proxy_gets_its_password_and_never_the_token,
     a_proxy_and_a_frontend_each_need_their_own_authority,
@@ -556,6 +592,7 @@ for test in [
     a_broken_response_is_retried_with_the_same_key,
     a_batch_of_stock_changes_is_retried_with_the_same_keys,
     a_stream_survives_any_cut,
+    a_stream_that_is_not_utf8_is_read_again,
     a_connection_is_kept_unless_the_frontend_is_unavailable,
     a_connection_that_the_server_has_closed_costs_no_attempt,
     a_connection_that_was_idle_for_long_is_not_used,

@@ -2,7 +2,7 @@
 // client/tests.
 
 import assert from "node:assert/strict";
-import { once } from "node:events";
+import { getEventListeners, once } from "node:events";
 import { readFileSync } from "node:fs";
 import { createServer, type IncomingMessage, type ServerResponse } from "node:http";
 import { syncBuiltinESMExports } from "node:module";
@@ -196,6 +196,11 @@ test("invalid settings, numbers and options are refused", async () => {
   await assert.rejects(untyped.cancelBasket(7, {}, { key: "k" }), /too many arguments/);
   await assert.rejects(untyped.createOrder(BUY, { ifMatch: undefined }), /ifMatch is undefined/);
   await assert.rejects(untyped.listOrders({ account: undefined }).next(), /account is undefined/);
+  for (const options of [7, Promise.resolve({ key: "k" }), new Map([["key", "k"]])]) {
+    await assert.rejects(untyped.createOrder(BUY, options), /invalid options; .* key, ifMatch, clusterId, signal$/);
+  }
+  await assert.rejects(untyped.createOrder(Promise.resolve(BUY)), /body: expected plain data, got a Promise$/);
+  await assert.rejects(bazaar.createOrder(BUY, { signal: AbortSignal.abort(new Error("enough")) }), /^Error: enough$/);
   await assert.rejects(untyped.getStock(undefined), /invalid name/);
   assert.deepEqual(await bazaar.createOrders({ orders: [] }), []);
   assert.deepEqual(requests, []);
@@ -213,6 +218,8 @@ test("results and errors describe their response", async () => {
     assert.deepEqual([info.replayed, info.clusterId, info.etag], [replayed, clusterId, etag]);
     const message = new RegExp(`^${url}: sold out`);
     await assert.rejects(bazaar.createBasket({ lines: [] }), { name: "Rejected", message, error, replayed });
+    // Error reporters rename the errors that they wrap.
+    assert.equal(Object.assign(new BazaarError("", info), { name: "Other" }).name, "Other");
   }
 });
 
@@ -242,6 +249,7 @@ test("calls get a slot in their order, and neither a failure nor a signal loses 
     await until(66);
     refuse(held[65]);
     await Promise.all(calls);
+    assert.deepEqual(getEventListeners(waiting.signal, "abort"), []);
     held.length = 0;
   }
 });

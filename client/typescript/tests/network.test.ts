@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
 import dns from "node:dns";
-import { once } from "node:events";
+import { getEventListeners, once } from "node:events";
 import { readFileSync } from "node:fs";
 import { createServer, type IncomingMessage, type RequestListener, type Server } from "node:http";
 import { createServer as createSecureServer } from "node:https";
@@ -35,11 +35,12 @@ const ADDRESSES: Record<string, (index: number) => string> = {
   silent6: (index) => `2001:db8::${index}`,
   refusing: (index) => `127.3.0.${index}`,
 };
+const vanished = new Set<string>();
 const realLookup = dns.lookup;
 dns.lookup = ((name: string, options: any, callback: any) => {
   if (isIP(name)) return realLookup(name, options, callback);
   if (name === "hanging.test") return;
-  if (!name.endsWith(".test")) return process.nextTick(callback, Object.assign(new Error(name), { code: "ENOTFOUND" }));
+  if (!name.endsWith(".test") || vanished.has(name)) return process.nextTick(callback, Object.assign(new Error(name), { code: "ENOTFOUND" }));
   const addresses = name.slice(0, -".test".length).split("-").map((word, index) => ADDRESSES[word](index + 1));
   process.nextTick(callback, null, addresses.map((address) => ({ address, family: isIP(address) })));
 }) as any;
@@ -113,14 +114,14 @@ describe("connections", { concurrency: true }, () => {
 
   it("give up silent addresses", () => leaves("http://silent-silent6.test", /no connection after 2 s/));
   it("give up a name lookup", () => leaves("http://hanging.test", /no connection after 2 s/));
-  it("name each address that refuses", () => leaves("http://refusing-refusing.test", /REFUSED 127.3.0.1.*127.3.0.2/));
+  it("name each address that refuses", () => leaves("http://refusing-refusing.test", /REFUSED 127.3.0.1:80\b.*127.3.0.2/));
   it("give up a silent proxy address", () => leaves(DEAD, /proxy silent.test: no connection/, "http://silent.test"));
 
   const failures: [string, (socket: Duplex) => unknown, RegExp][] = [
     ["does not respond", () => {}, /proxy 127.0.0.1:\d+: no tunnel after 5 s/],
     ["hangs up", (socket) => socket.destroy(), /proxy .*(hang up|ECONNRESET)/],
     ["reports a dead frontend", status(502), /proxy .*status 502/],
-    ["opens a tunnel to nowhere", (socket) => socket.write("HTTP/1.1 200 OK\r\n\r\n"), /no TLS handshake after 2 s/],
+    ["opens a tunnel to nowhere", (socket) => socket.write("HTTP/1.1 200 OK\r\n\r\n"), /orders: no TLS handshake after 2 s/],
   ];
   for (const [name, fail, reason] of failures) {
     it(`go to the next frontend if the proxy ${name}`, async () => {
@@ -147,7 +148,7 @@ describe("connections", { concurrency: true }, () => {
 
   it("give the proxy its own credentials, but not the token", async () => {
     const { port, asked } = await proxy(status(403));
-    for (const [given, sent] of [["ada:p%40ss", "ada:p@ss"], ["key", "key:"]]) {
+    for (const [given, sent] of [["ada:p%40ss", "ada:p@ss"], ["key", "key:"], [":pass", ":pass"]]) {
       const { bazaar } = client({ urls: [`https://${NAME}`], token: "secret" }, `http://${given}@127.0.0.1:${port}`);
       await assert.rejects(bazaar.getStock("Mug"), ({ message }) => !message.includes(given) && /403/.test(message));
       const { url, headers } = asked.at(-1)!;
@@ -155,6 +156,7 @@ describe("connections", { concurrency: true }, () => {
       assert.equal(headers.authorization, undefined);
     }
     assert.throws(() => client({ urls: [ALIVE] }, "socks5://127.0.0.1:1"), { name: "TypeError", message: /http:/ });
+    assert.throws(() => client({ urls: [ALIVE] }, "http://ada:p/ss@127.0.0.1"), /must be percent-encoded$/);
   });
 
   it("fail at once for a wrong name or certificate", async () => {
@@ -162,6 +164,7 @@ describe("connections", { concurrency: true }, () => {
     for (const [settings, through, message] of [
       [{ urls: ["http://unknown.invalid"] }, "", /check the URL/],
       [{ urls: [`https://near.test:${securePort}`] }, "", /altnames.*check the URL and the CA/],
+      [{ urls: [`https://127.1.0.1:${securePort}`] }, "", /altnames: IP: 127.1.0.1 /],
       [{ urls: [`https://127.0.0.1:${plainPort}`] }, "", /check the URL and the CA/],
       [{ urls: [ALIVE], ca: undefined }, `127.0.0.1:${plain.port}`, /check the URL and the CA/],
       [{ urls: [ALIVE] }, `https://127.0.0.1:${secure.port}`, /proxy .*certificate/],
@@ -170,6 +173,31 @@ describe("connections", { concurrency: true }, () => {
       await assert.rejects(bazaar.createOrder(BUY), { name: "BazaarError", message });
       assert.deepEqual(warnings.filter((warning) => !/after \d s/.test(warning)), []);
     }
+  });
+
+  it("are tried again if a name that has worked vanishes", async () => {
+    const closing = createServer((request, response) => sell(request, response.setHeader("Connection", "close")));
+    const { bazaar } = client({ urls: [`http://near-near.test:${await listen(closing)}`], retrySeconds: 0 });
+    await bazaar.createOrder(BUY);
+    vanished.add("near-near.test");
+    await assert.rejects(bazaar.createOrder(BUY), { name: "UnknownOutcome", message: /: near-near.test; retry safely/ });
+  });
+
+  it("name their host in the handshake", async () => {
+    const names: string[] = [];
+    const server = createSecureServer({ ...identity, SNICallback: (name, done) => (names.push(name), done(null)) }, sell);
+    const port = await listen(server);
+    await client({ urls: [`https://127.0.0.1:${port}`] }).bazaar.getOrder(1);
+    await assert.rejects(client({ urls: [`https://near.test:${port}`] }).bazaar.getOrder(1), /altnames/);
+    assert.deepEqual([...new Set(names)], ["near.test"]);
+  });
+
+  it("leave no listener on a signal that outlives its calls", async () => {
+    const { signal } = new AbortController();
+    const { bazaar } = client({ urls: [`https://127.0.0.1:${securePort}`] });
+    await Promise.all(Array.from({ length: 2 }, () => bazaar.getOrder(1, { signal })));
+    await setImmediate();
+    assert.deepEqual(getEventListeners(signal, "abort"), []);
   });
 
   it("end with the signal of their call", async () => {
@@ -193,11 +221,12 @@ describe("connections", { concurrency: true }, () => {
     assert.deepEqual(resumed, [false, true]);
   });
 
-  it("keep the path of a frontend's URL", async () => {
+  it("keep the host and the path of a frontend's URL", async () => {
     const server = createServer(sell);
-    const { bazaar } = client({ urls: [`http://127.0.0.1:${await listen(server)}/my shop/`] });
-    const [[{ url }]] = await Promise.all([once(server, "request"), bazaar.getStock("A/B", { consistency: "stale" })]);
-    assert.equal(url, "/my%20shop/stocks/A%2FB?consistency=stale");
+    const host = `near.test:${await listen(server)}`;
+    const { bazaar } = client({ urls: [`http://${host}/my shop/`] });
+    const [[{ url, headers }]] = await Promise.all([once(server, "request"), bazaar.getStock("A/B", { consistency: "stale" })]);
+    assert.deepEqual([headers.host, url], [host, "/my%20shop/stocks/A%2FB?consistency=stale"]);
   });
 
   it("pass through a proxy with TLS, and let the program exit", async () => {

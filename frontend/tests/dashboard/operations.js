@@ -67,10 +67,13 @@ test("only a deliberate click with a valid quantity trades", async () => {
   await page.click(BUY);
   await page.type("#quantity", "3");
   await page.type("#account", " ada ");
+  assert.equal(page.window.sessionStorage.getItem("account"), " ada ");
   await page.click(button("Pen", "sell"), { detail: 1 });
   for (const detail of [1, 2]) await page.click(button("Pen", "add"), { detail });
   assert.equal(page.text("#basket strong"), "Total 6.90");
+  page.find("#basket input").focus();
   await page.type("#basket input", "1.5");
+  assert.deepEqual([page.find("#basket input").value, page.text("#basket strong")], ["1.5", "Total 0.00"]);
   await page.click("[data-action=order]");
   assert.deepEqual(page.posts.map(({ body }) => body), [{ ...wanted("Pen", 3, "sell"), account: "ada" }]);
 });

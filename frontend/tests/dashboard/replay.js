@@ -64,6 +64,7 @@ test("the buttons, the focus and the tab stops follow the step that is shown", a
     [press("li + li .step"), "Play, a2 b1, a2"],
     [async () => assert.equal(await key("ArrowRight")(), false), "Play, a3 b1, a3"],
     [key("ArrowLeft"), "Play, a2 b1, a2"],
+    [async () => assert.equal(await key("Tab")(), true), "Play, a2 b1, a2"],
     [key("Escape"), "Replay, a1 b1, a2"],
     [press("#replay-play"), "Pause, a1 b1, Pause"],
     [press("#replay-next"), "Play, a2 b1, Next"],
