@@ -155,7 +155,7 @@ test("a signal ends a stream and a call that wait for more of their body", async
   const stream = bazaar.streamOrders({ signal });
   await stream.next();
   const ends = [
-    assert.rejects(stream.next(), /enough/),
+    assert.rejects(stream.next(), /^Error: enough$/),
     assert.rejects(bazaar.createOrder(BUY, { signal }), { name: "UnknownOutcome" }),
   ];
   while (requests.length < 2) await sleep(10);

@@ -216,6 +216,7 @@ test("results and errors describe their response", async () => {
     const { bazaar, url } = await frontend(json({ data: {} }, 200, headers), json({ error }, 409, headers));
     const info = responseInfo(await bazaar.createOrder(BUY));
     assert.deepEqual([info.replayed, info.clusterId, info.etag], [replayed, clusterId, etag]);
+    assert.deepEqual(JSON.parse(JSON.stringify(info)), info);
     const message = new RegExp(`^${url}: sold out`);
     await assert.rejects(bazaar.createBasket({ lines: [] }), { name: "Rejected", message, error, replayed });
     // Error reporters rename the errors that they wrap.

@@ -143,7 +143,7 @@ describe("connections", { concurrency: true }, () => {
     const { port, asked } = await proxy((socket) => status(codes.shift() ?? 407)(socket));
     const { bazaar } = client({ urls: [DEAD] }, `127.0.0.1:${port}`);
     await assert.rejects(bazaar.createOrder(BUY), { name: "BazaarError", message: /status 407/ });
-    assert.equal(asked.length, 3);
+    assert.deepEqual(asked.map(({ headers }) => headers["proxy-authorization"]), [undefined, undefined, undefined]);
   });
 
   it("give the proxy its own credentials, but not the token", async () => {
@@ -153,7 +153,7 @@ describe("connections", { concurrency: true }, () => {
       await assert.rejects(bazaar.getStock("Mug"), ({ message }) => !message.includes(given) && /403/.test(message));
       const { url, headers } = asked.at(-1)!;
       assert.deepEqual([url, headers["proxy-authorization"]], [`${NAME}:443`, `Basic ${btoa(sent)}`]);
-      assert.equal(headers.authorization, undefined);
+      assert.deepEqual([headers.host, headers.authorization], [url, undefined]);
     }
     assert.throws(() => client({ urls: [ALIVE] }, "socks5://127.0.0.1:1"), { name: "TypeError", message: /http:/ });
     assert.throws(() => client({ urls: [ALIVE] }, "http://ada:p/ss@127.0.0.1"), /must be percent-encoded$/);

@@ -80,6 +80,10 @@ test("an update changes the elements that stay, and escapes what the API returns
   await page.push("traffic", fresh);
   assert.equal(page.find("#part-traffic").innerHTML, fresh.replaceAll(" >", ">").replace("<details", '$& open=""'));
   assert.equal(page.find("[data-key=b]"), b);
+  await page.push("traffic", '<i id="kept"></i>');
+  const kept = page.find("#kept");
+  await page.push("traffic", '<i></i><i id="kept"></i>');
+  assert.equal(page.find("#kept"), kept);
 });
 
 test("the selected log entry is read again until it is committed", async () => {
@@ -97,10 +101,13 @@ test("the selected log entry is read again until it is committed", async () => {
   slow.resolve(entry(1));
   await page.pass(0);
   assert.deepEqual([page.text("#entry"), page.sent("/ui/log/1/1").length], ["term 3.", 1]);
+  page.routes["/ui/log/1/2"] = "compacted";
+  await page.push("state", "");
+  assert.equal(page.text("#entry"), "Cannot load this entry.");
   page.routes["/ui/log/1/2"] = entry(4, "data-committed");
   for (let count = 0; count < 2; count++) await page.push("state", "");
   assert.equal(page.text("#entry"), "term 4.This overwrote the entry of term 3 that you selected.");
-  assert.equal(page.sent("/ui/log/1/2").length, 2);
+  assert.equal(page.sent("/ui/log/1/2").length, 3);
 });
 
 test("the header says who is signed in, and offers a visitor who cannot trade to sign in", async () => {
@@ -136,6 +143,8 @@ test("a page reconnects once a second, and is stale only until its next event", 
   page.routes["/token"] = { data: TRADER };
   await page.pass(1000);
   await page.push("traffic", "");
+  assert.deepEqual(state(), ["may-trade", ""]);
+  await page.pass(1000);
   assert.deepEqual(state(), ["may-trade", ""]);
 });
 

@@ -32,6 +32,10 @@ test("a stock offers the sides on which it can be traded", async () => {
     const offered = cases.map(([name]) => `${name}: ${page.actions(`#stocks [data-key=${name}]`)}`);
     assert.deepEqual(offered, cases.map((it) => `${it[0]}: ${it[index + 2]}`));
   }
+  // The last page does not have all positions either.
+  page.routes["/accounts/a%2Fb"] = { data };
+  await page.click("#positions [data-action=next]");
+  assert.equal(page.actions("#stocks [data-key=Other]"), "buy sell add");
 });
 
 test("rows show exact amounts, and offer only the changes that the token may make", async () => {
@@ -103,6 +107,7 @@ test("each list turns its pages, and leaves one that has become empty", async ()
     await page.skip(1000);
     const seen = [shown(), await turn("next"), await turn("next"), await turn("previous"), await turn("next")];
     assert.deepEqual(seen, ["1 next", "2 previous next", "3 previous", "2 previous next", "3 previous"]);
+    assert.equal(page.find(`#${list} [data-action=previous]`).ariaLabel, `Previous ${list}`);
     assert.deepEqual(page.sent(path).at(-1).query, { ...query, [cursor]: "2" });
     count = 2;
     for (const ms of [1000, 200]) await page.skip(ms);
@@ -141,6 +146,14 @@ test("a list keeps its rows after an error, but not those of another page or acc
 test("a search starts on the first page, and tries the usual spellings", async () => {
   const page = await open({ "/stocks": { data: [stock("Mug")], next_after: "Mug" } });
   await page.click("#stocks [data-action=next]");
+  await page.type("#quantity", "2");
+  await page.skip(1000);
+  await page.type("#search", "m");
+  // Nothing is read while the next letter may come.
+  await page.skip(149);
+  await page.click("#stocks [data-action=add]");
+  assert.deepEqual(page.sent("/stocks").at(-1).query, { after: "Mug", limit: "10" });
+  await page.pass(51);
   for (const [response, prefixes, note] of [
     [{ data: [] }, ["mUg", "MUg", "MUG", "mug"], /^No name starts with/],
     [{ data: [stock("mUg")] }, ["mUg"], /^$/],

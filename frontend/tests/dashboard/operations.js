@@ -11,7 +11,7 @@ const keysOf = (page) => page.posts.map(({ headers }) => headers["Idempotency-Ke
 const wanted = (name, quantity, type = "buy", price = 1.15) => ({ name, type, quantity, limit_price: price });
 
 test("an operation keeps its key until a response decides it", async () => {
-  const page = await open();
+  const page = await open({ "/token": { data: { scopes: ["read", "trade"] } } });
   page.window.Date.now = () => 0x0123_4567_89ab;
   page.routes["/stocks"] = pending();
   const LOST = { error: "from a proxy" };
@@ -76,6 +76,9 @@ test("only a deliberate click with a valid quantity trades", async () => {
   assert.deepEqual([page.find("#basket input").value, page.text("#basket strong")], ["1.5", "Total 0.00"]);
   await page.click("[data-action=order]");
   assert.deepEqual(page.posts.map(({ body }) => body), [{ ...wanted("Pen", 3, "sell"), account: "ada" }]);
+  page.find("#basket input").blur();
+  await page.click(button("Pen", "add"));
+  assert.equal(page.find("#basket input").value, "3");
 });
 
 test("a basket loses only the units that were ordered, and takes the price of a rejection", async () => {

@@ -7,6 +7,7 @@ import { failure, open, order, pending, stock } from "./page.js";
 
 // Only the page of a local cluster has these.
 const markup = `<div id="controls"></div><p id="playground-result"></p><p id="slow-trades-result"></p>
+  <button id="stop-trading"></button>
   <input id="slow-trades" type="checkbox" data-stocks="Closed Owned Gone Limited Sample">
   <details id="experiments" open><li data-experiment="election"></li><li data-experiment="replay"></li></details>`;
 const UNSUITABLE = [
@@ -66,6 +67,15 @@ test("slow trades use only a sample stock, and each keeps its key until it is de
   // A retry that is already waiting is still sent.
   await page.pass(1000);
   assert.deepEqual([await tradesIn(1000), note()], ["", ""]);
+
+  // The switch is turned on twice before the stocks arrive.
+  const stocks = (page.routes["/stocks"] = pending());
+  page.routes["POST /orders"] = { data: order(1) };
+  for (let count = 0; count < 3; count++) await page.click("#slow-trades");
+  stocks.resolve({ data: [stock("Sample")] });
+  assert.match(await tradesIn(400), /^buy\d+ sell\d+$/);
+  await page.click("#stop-trading");
+  assert.equal(await tradesIn(400), "");
 });
 
 test("a command may take a minute, and its error is shown", async () => {
@@ -131,6 +141,7 @@ test("the buttons rest after a command, and its result stays for a while", async
     const result = (page.routes["POST /ui/control"] = pending());
     await page.click("#controls [data-verb=kill]");
     await page.skip(10_000);
+    await page.push("state", '<p id="banner"></p>');
     assert.deepEqual(shown(), ["Running: bazaar cluster kill …", "", false]);
     result.resolve(response);
     await page.skip(1499);
@@ -143,6 +154,9 @@ test("the buttons rest after a command, and its result stays for a while", async
     await page.skip(1);
     assert.deepEqual(shown(), ["", "", true]);
   }
+  // Between a kill and the next health check, a process has no commands.
+  await page.push("cluster", '<p data-node="1"><b class="name">r1</b></p>' + node(2, "kill", "leader"));
+  assert.deepEqual([page.text("#controls span"), page.all("#controls .unusable").length], ["r1", 4]);
 });
 
 test("a page says why it cannot control the cluster, but not if the frontend is only silent", async () => {

@@ -98,6 +98,9 @@ test("the list scrolls to the step that is shown, and to the top only for a new 
     [() => page.click("#replay-next"), 0],
     [() => page.click("#replay-next"), 10],
     [push(failover("div", "c")), 10],
+    [push("<p>No quorum</p>"), 0],
+    [() => (list.scrollTop = 7), 7],
+    [push("<p>No leader</p>"), 0],
   ].entries()) {
     await act();
     assert.equal(list.scrollTop, expected, `action ${index}`);

@@ -43,6 +43,13 @@ test("a result is put into words, and only a failure or a shortfall looks bad", 
   assert.equal(page.text("#basket th[scope=row]"), "Mug at 1.15 dearer");
   await page.type("#basket input", "2");
   assert.equal(page.text("#basket th[scope=row]"), "Mug at 1.15");
+
+  const late = (page.routes["POST /baskets"] = pending());
+  await page.click("[data-action=order]");
+  await page.click("[data-action=remove]");
+  late.resolve(rejection);
+  await page.pass(0);
+  assert.equal(resultOf(page), "bad: basket_rejected");
 });
 
 test("an operation from an earlier visit is shown, and repeated only under the name that sent it", async () => {
