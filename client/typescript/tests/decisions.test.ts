@@ -103,12 +103,14 @@ for (const [name, argumentsText, optionsText, line, headers, body] of rows("requ
     // The middle page is empty, as it can be under a filter.
     const pages = [page([{ n: 1 }, { n: 2 }], 20), page([], 30), page([{ n: 3 }], null)];
     const { bazaar, requests } = await frontend(...(isList ? pages : [single]));
-    const result = (async () => finish((bazaar as any)[camelCase(name)](...values, options)))();
+    const call = async (options: object) => finish((bazaar as any)[camelCase(name)](...values, options));
+    const result = call(options);
     if (!/^(GET|POST)/.test(line)) {
       await assert.rejects(result, { name: "TypeError", message: new RegExp(line, "i") });
       return assert.deepEqual(requests, []);
     }
     await (isStream ? assert.rejects(result, { name: "FeedReset" }) : result);
+    await assert.rejects(call({ ...options, signal: AbortSignal.abort(new Error("enough")) }), /^Error: enough$/);
     const [first, ...later] = requests;
     const sent = body ? JSON.parse(body) : values.find((value: unknown) => typeof value === "object");
     assert.deepEqual(described(first), [line, headers, sent]);
@@ -200,7 +202,6 @@ test("invalid settings, numbers and options are refused", async () => {
     await assert.rejects(untyped.createOrder(BUY, options), /invalid options; .* key, ifMatch, clusterId, signal$/);
   }
   await assert.rejects(untyped.createOrder(Promise.resolve(BUY)), /body: expected plain data, got a Promise$/);
-  await assert.rejects(bazaar.createOrder(BUY, { signal: AbortSignal.abort(new Error("enough")) }), /^Error: enough$/);
   await assert.rejects(untyped.getStock(undefined), /invalid name/);
   assert.deepEqual(await bazaar.createOrders({ orders: [] }), []);
   assert.deepEqual(requests, []);

@@ -105,10 +105,11 @@ test("each list turns its pages, and leaves one that has become empty", async ()
     const turn = async (action) => (await page.click(`#${list} [data-action=${action}]`, { detail: 2 }), shown());
     await page.type("#account", "ada");
     await page.skip(1000);
+    assert.equal(page.find(`#${list} [data-action=next]`).ariaLabel, `Next ${list}`);
     const seen = [shown(), await turn("next"), await turn("next"), await turn("previous"), await turn("next")];
     assert.deepEqual(seen, ["1 next", "2 previous next", "3 previous", "2 previous next", "3 previous"]);
-    assert.equal(page.find(`#${list} [data-action=previous]`).ariaLabel, `Previous ${list}`);
     assert.deepEqual(page.sent(path).at(-1).query, { ...query, [cursor]: "2" });
+    assert.equal(page.find(`#${list} [data-action=previous]`).ariaLabel, `Previous ${list}`);
     count = 2;
     for (const ms of [1000, 200]) await page.skip(ms);
     assert.equal(shown(), "2 previous");
