@@ -139,6 +139,19 @@ async def close_ends_streams(direct):
             await failure(BazaarError, asyncio.to_thread(bazaar.stream_events))
 
 
+async def close_leaves_the_streams_of_other_clients_alone(direct):
+    warnings.clear()
+    stream = direct.stream_orders()
+    await anext(stream)
+    Bazaar(URL).close()
+    await AsyncBazaar(URL).close()
+    order = await direct.create_order(BUY, key="after another client is closed")
+    while (await anext(stream))[1]["number"] < order["number"]:
+        pass
+    assert not warnings
+    await stream.aclose()
+
+
 async def close_lets_a_call_finish_but_not_retry(_):
     silent, overloaded = await Relay().start("silent"), await Relay().start("overloaded")
     async with AsyncBazaar(silent.url) as first, AsyncBazaar(overloaded.url, retry_seconds=3600) as second:
@@ -244,6 +257,7 @@ for test in [
     an_outage_does_not_block_the_loop,
     a_stream_from_now_misses_nothing_if_it_breaks_before_its_first_event,
     close_ends_streams,
+    close_leaves_the_streams_of_other_clients_alone,
     close_lets_a_call_finish_but_not_retry,
     a_cancelled_call_is_repeated_with_its_key,
     cancelled_calls_leave_a_silent_frontend,

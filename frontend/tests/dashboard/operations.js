@@ -81,6 +81,15 @@ test("only a deliberate click with a valid quantity trades", async () => {
   assert.equal(page.find("#basket input").value, "3");
 });
 
+test("a basket can be held only if all its lines are buys", async () => {
+  const page = await open({ "/stocks": { data: [stock("Mug"), stock("Pen")] } }, { session: { account: "ada" } });
+  for (const name of ["Mug", "Pen"]) await page.click(button(name, "add"));
+  for (const [type, buttons] of [["sell", 0], ["buy", 1]]) {
+    await page.type('#basket [data-key="Pen"] select', type);
+    assert.equal(page.all("[data-action=hold]").length, buttons, type);
+  }
+});
+
 test("a basket loses only the units that were ordered, and takes the price of a rejection", async () => {
   const lines = [{ index: 1, message: "dearer", price: 2 }];
   const stocks = { data: [stock("Mug"), stock("Pen", { sellers: "nobody" }), stock("Cap", { quantity: 0 })] };
