@@ -139,7 +139,7 @@ async fn a_sweep_is_proposed_only_for_an_expired_hold_and_only_if_it_can_be_stor
 }
 
 #[tokio::test]
-#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
+#[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "needs /proc")]
 async fn a_replica_holds_a_reserve_in_its_data_directory_until_its_jobs_end() {
     let mut cluster = Cluster::start(0).await;
     let reserve = cluster.replica.data.canonicalize().unwrap().join("reserve (deleted)");
