@@ -1,8 +1,10 @@
 //! A fake catalog and three fake order replicas with real listeners. Tests can read and change their state.
 
+mod catalog;
 pub(crate) mod filling;
 mod process;
 mod reads;
+mod replica;
 mod world;
 
 use std::{
@@ -269,10 +271,10 @@ async fn start_fakes(settings: &str, lease_millis: u64) -> (String, Arc<Shared>)
         ids: Vec::new(),
     };
     let shared = Arc::new(Shared { world: Mutex::new(world), fetches: AtomicUsize::new(0), gate: Mutex::new(None) });
-    let catalog = serve(catalog_routes(Arc::clone(&shared))).await;
+    let catalog = serve(catalog::routes(Arc::clone(&shared))).await;
     let mut text = format!("[frontend]\n{settings}\n[catalog]\nservice = \"{catalog}\"\n");
     for id in 1..=3 {
-        let service = serve(replica_routes(id, Arc::clone(&shared))).await;
+        let service = serve(replica::routes(id, Arc::clone(&shared))).await;
         shared.world().replicas.push(ServiceAddress { id, service: service.to_string() });
         text += &format!("[[replica]]\nid = {id}\nservice = \"{service}\"\n");
         text += "peers = \"127.0.0.1:0\"\nadmin = \"127.0.0.1:0\"\n";
@@ -462,156 +464,4 @@ impl Bazaar {
         tokio::time::timeout(WAIT_MAX, self.frontend).await.expect("the frontend does not stop").unwrap().unwrap();
         self.shared
     }
-}
-
-fn catalog_routes(shared: Arc<Shared>) -> Router {
-    Router::new()
-        .route("/stocks", get(catalog_list))
-        .route(CacheHello::PATH, get(connect))
-        .route("/readyz", get(catalog_ready))
-        .route("/frontends", get(catalog_frontends))
-        .with_state(shared)
-}
-
-async fn catalog_ready(State(shared): State<Arc<Shared>>) -> Response {
-    let world = shared.world();
-    if world.catalog_is_current || world.catalog_says_ready {
-        return "ready\n".into_response();
-    }
-    ApiFailure::new(ErrorKind::NoLeader, "no lease from an order leader").into_response()
-}
-
-async fn catalog_frontends(State(shared): State<Arc<Shared>>) -> axum::Json<Data<Vec<FrontendStatus>>> {
-    axum::Json(Data { data: shared.world().frontends.clone() })
-}
-
-async fn catalog_list(
-    State(shared): State<Arc<Shared>>,
-    bazaar_runtime::Query(query): bazaar_runtime::Query<StockPageQuery>,
-    uri: Uri,
-    request_headers: HeaderMap,
-) -> Result<Response, ApiFailure> {
-    let mut world = shared.world();
-    world.lists += 1;
-    world.list_headers = request_headers;
-    if world.has_broken_proxy {
-        return Ok((StatusCode::BAD_GATEWAY, "Bad Gateway").into_response());
-    }
-    let is_stale = uri.query().unwrap_or_default().split('&').any(|pair| pair == "consistency=stale");
-    if !is_stale {
-        world.serving().check()?;
-    }
-    let list = match query.page()? {
-        Some(page) => page.select(world.stocks.range((page.start(), Bound::Unbounded)).map(|(_, stock)| stock)),
-        None => StockList::all(world.stocks.values()),
-    };
-    let cluster = if world.catalog_is_foreign { "other-1" } else { &world.cluster_id };
-    let head = [(headers::LOG_INDEX, world.log_index.to_string()), (headers::CLUSTER_ID, cluster.to_owned())];
-    Ok((head, is_stale.then_some([(headers::CONSISTENCY, "stale")]), axum::Json(list)).into_response())
-}
-
-async fn connect(State(shared): State<Arc<Shared>>, request: Request) -> Result<Response, ApiFailure> {
-    let cluster = shared.world().cluster_id.parse().unwrap();
-    let hello = Hello::<CacheHello>::of(&request, Identity::Catalog, &cluster)?;
-    let (response, mut link) = hello.accept(&cluster);
-    shared.world().incarnations.push(hello.details.incarnation);
-    shared.world().link = Some((link.sender(), hello.details.public));
-    let closing = shared.world().links.clone();
-    tokio::spawn(closing.run_until_cancelled_owned(async move {
-        while let Some((message, cause)) = link.receive().await {
-            let mut world = shared.world();
-            if let FrontendToCatalog::Fetch(fetches) = &message {
-                shared.fetches.fetch_add(fetches.len(), Ordering::SeqCst);
-            }
-            match message {
-                _ if world.catalog_is_silent => {}
-                FrontendToCatalog::Renew { asked_at, wants_lease } => {
-                    let lease = Some(Duration::from_millis(world.lease_millis));
-                    let lease = lease.filter(|lease| wants_lease && !lease.is_zero());
-                    world.renewals += usize::from(wants_lease);
-                    link.offer(&CatalogToFrontend::Renewed { asked_at, lease, serving: world.serving() });
-                }
-                FrontendToCatalog::Acknowledge { refill } => world.ack = Some(refill),
-                FrontendToCatalog::Fetch(fetches) => {
-                    tokio::spawn(cause.scope("lookup", fetch(Arc::clone(&shared), link.sender(), fetches)));
-                }
-                FrontendToCatalog::Leave => {
-                    world.has_left = true;
-                    return;
-                }
-            }
-        }
-    }));
-    Ok(response)
-}
-
-async fn fetch(shared: Arc<Shared>, link: LinkSender<CatalogToFrontend>, fetches: Vec<Fetch>) {
-    let gate = shared.gate.lock().clone();
-    if let Some(gate) = gate {
-        gate.notified().await;
-    }
-    let mut world = shared.world();
-    world.ids.extend(RequestId::current().map(|id| id.as_str().to_owned()));
-    let read = |fetch: &Fetch| Reading {
-        value: world.stocks.get(&fetch.name).copied(),
-        index: world.log_index,
-        cacheable: world.cacheable && fetch.for_cache,
-        serving: world.serving(),
-    };
-    link.send(&CatalogToFrontend::Fetched(fetches.iter().map(read).collect()), None);
-}
-
-type Replica = (ReplicaId, Arc<Shared>);
-
-fn replica_routes(id: ReplicaId, shared: Arc<Shared>) -> Router {
-    Router::new().route(ClientHello::PATH, get(connect_replica)).route("/health", get(health)).with_state((id, shared))
-}
-
-/// For the dashboard.
-async fn health(State((id, shared)): State<Replica>) -> axum::Json<Data<Health>> {
-    let world = shared.world();
-    let StatusReport { role, leader, term, ready, quorum_ack_age_ms, .. } = world.report(id);
-    let position = Some(world.log_index);
-    let health = Health {
-        leader,
-        term,
-        ready,
-        quorum_ack_age_ms,
-        last_log_index: position,
-        committed: position,
-        applied: position,
-        orders: world.orders.len() as u64,
-        cluster_id: Some(world.cluster_id.parse().unwrap()),
-        ..Health::new(id, role)
-    };
-    axum::Json(Data { data: health })
-}
-
-async fn connect_replica(State((id, shared)): State<Replica>, request: Request) -> Result<Response, ApiFailure> {
-    if shared.world().hidden.contains(&id) {
-        return Err(ApiFailure::new(ErrorKind::Overloaded, "hidden"));
-    }
-    let cluster = shared.world().cluster_id.parse().unwrap();
-    let hello = Hello::<ClientHello>::of(&request, Identity::Replica(id), &cluster)?;
-    assert!(hello.details.wants_status || hello.cluster.is_some(), "a link for queries must name its cluster");
-    let (response, mut link) = hello.accept(&cluster);
-    let closing = shared.world().links.clone();
-    tokio::spawn(closing.run_until_cancelled_owned(async move {
-        while let Some((message, _)) = link.receive().await {
-            let mut world = shared.world();
-            match message {
-                _ if world.cluster_id != *cluster || world.hidden.contains(&id) => return,
-                ToReplica::CheckHealth { .. } => link.send(&Extensible(world.report(id)), None),
-                ToReplica::Submit(..) if !hello.details.wants_status => panic!("a trade on the link for queries"),
-                ToReplica::Read(..) if hello.details.wants_status => panic!("a query on the link for trades"),
-                ToReplica::Submit(operations, caller) => {
-                    link.reply(caller, &world.submit(id, &operations).map_err(Into::into))
-                }
-                ToReplica::Read(queries, caller) => link.reply(caller, &world.reads(id, &queries).map_err(Into::into)),
-                ToReplica::Lead | ToReplica::Found { .. } => {}
-                ToReplica::Leave => return world.left_replicas.push(id),
-            }
-        }
-    }));
-    Ok(response)
 }
