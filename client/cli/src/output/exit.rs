@@ -60,7 +60,8 @@ impl Exit {
                 "rejected by the cluster, for example: not permitted, not found, not enough left, key already used"
             }
             Self::Interrupted => {
-                "interrupted by Ctrl-C; after SIGTERM or SIGHUP, a command that has nothing to clean up ends with 143 or 129"
+                "interrupted by Ctrl-C, SIGTERM or SIGHUP. A command with nothing to clean up ends with 143 after SIGTERM, \
+                 and with 129 after SIGHUP"
             }
         }
     }
