@@ -30,6 +30,9 @@ pub(crate) fn sentence(url: &str, failure: &Failure) -> String {
         Failure::Api(error) if !error.lines.is_empty() => {
             format!("basket rejected: {} failed, so nothing was changed", counted(error.lines.len() as u64, "line"))
         }
+        Failure::Api(error) if error.kind == ErrorKind::NotFound => {
+            format!("{url} does not know this request; check the port and path in --url, and the server's release")
+        }
         Failure::Api(error) => match next_step(error) {
             Some(step) => format!("{}; {step}", error.reason()),
             None => with_hint(failure),

@@ -2,9 +2,11 @@
 
 use std::{fs::File, process::Stdio};
 
+use bazaar_protocol::ErrorKind;
 use serde_json::Value;
 
 use crate::{
+    canned::Canned,
     fake::Fake,
     support::{bazaar, closed_port, cluster_of_one, command, ended, in_time, text, write_config},
 };
@@ -45,6 +47,21 @@ async fn every_exit_code_comes_with_the_next_step() {
     ended(&bazaar(&fake, &buy("1")).await, 4, "--key k");
     ended(&bazaar(&fake, &buy("1")).await, 0, "");
     ended(&bazaar(&fake, &["log", "--data", "no/such/directory"]).await, 1, "--data");
+}
+
+#[tokio::test]
+async fn an_unknown_path_is_blamed_on_the_address() {
+    let server = Canned::start().await;
+    server.refuse("GET /stocks/lamp", ErrorKind::NotFound);
+    let message = format!("{} does not know this request; check the port and path in --url", server.fake.url());
+    ended(&server.run("query lamp").await, 5, &message);
+
+    // The catalog's address comes from the configuration instead.
+    server.refuse("POST /admin/stocks", ErrorKind::NotFound);
+    let others = [server.fake.another().await, server.fake.another().await, server.fake.another().await];
+    let config = write_config(server.directory.path(), [server.fake.address, others[0], others[1], others[2]]);
+    let mut close = command(&server.fake, &["stocks", "close", "lamp", "--config", &config]);
+    ended(&in_time(close.output()).await.unwrap(), 5, "does not know this request; check --config");
 }
 
 #[tokio::test]
