@@ -85,6 +85,30 @@ async fn a_return_is_sent_with_the_key_of_the_user() {
 }
 
 #[tokio::test]
+async fn a_rejected_return_says_if_the_basket_was_never_bought_or_lacks_the_line() {
+    let server = Canned::start().await;
+    server.refuse("POST /baskets/5/returns", ErrorKind::ReturnLimit);
+    server.data("GET /baskets/5", hold());
+    let output = server.run("basket return 5").await;
+    ended(&output, 5, "nothing was returned: basket 5 is a hold; to release its units, run: ");
+    ended(&output, 5, &format!(" basket cancel 5 --url {}\n", server.fake.url()));
+    server.data("GET /baskets/5", with(hold(), json!({"state": "expired"})));
+    ended(
+        &server.run("basket return 5").await,
+        5,
+        "nothing was returned: basket 5 is expired, so nothing was bought\n",
+    );
+    server.data("GET /baskets/5", with(hold(), json!({"state": "confirmed"})));
+    ended(&server.run("basket return 5").await, 5, "error: return_limit\n");
+
+    let mut rejection = refusal(ErrorKind::BasketRejected);
+    rejection["error"]["lines"] = json!([{"index": 1, "kind": "order_not_found", "message": "order not found"}]);
+    server.bodies("POST /baskets/5/returns", [rejection]);
+    let missing = "the line with index 1: the basket has no such line; its first line has index 0\n";
+    ended(&server.run("basket return 5 1:1").await, 5, missing);
+}
+
+#[tokio::test]
 async fn a_hold_that_sells_is_not_sent() {
     let server = Canned::start().await;
     for line in ["basket new sell lamp 1 --hold-seconds 60", "basket change 5 sell lamp 1"] {

@@ -284,10 +284,21 @@ async fn return_lines(context: &Context, args: ReturnArgs) -> Result<()> {
     // The server restocks by default. So send `restock: false` with `--no-restock`, and otherwise omit the field.
     let body = BasketReturnBody { lines, restock: no_restock.then_some(false) };
     let request = context.frontend.return_basket(&change.key, id, &body);
-    let sent = change.send_to_frontend(context, request).await;
-    // `name_lines` prints why each line was rejected. Its two lists are empty, because a return identifies lines only
-    // by their index, so there are no line numbers or stock names to add.
-    change.print(context, &sent.map_err(|error| name_lines(context, error, &[], &[]))?)
+    match change.send_to_frontend(context, request).await {
+        // The server gives this error for any basket without orders, too.
+        Err(error) if error.kind == Some(ErrorKind::ReturnLimit) => {
+            let why = match context.wait_for(context.frontend.get_basket(id)).await.map(|basket| basket.state) {
+                Ok(BasketState::Confirmed) | Err(_) => return Err(error.into()),
+                Ok(BasketState::Held) => {
+                    format!("a hold; to release its units, run: {}", hint::command(format!("basket cancel {id}")))
+                }
+                Ok(ended) => format!("{}, so nothing was bought", ended.as_str()),
+            };
+            Err(error.refused(format!("nothing was returned: basket {id} is {why}")).into())
+        }
+        // A return identifies lines only by their index, so there are no line numbers or stock names to add.
+        sent => change.print(context, &sent.map_err(|error| name_lines(context, error, &[], &[]))?),
+    }
 }
 
 /// Converts a validation error into a usage error with the same message.
@@ -308,7 +319,12 @@ fn name_lines(context: &Context, mut error: CliError, numbers: &[usize], lines: 
             which = format!("line {} ({side} {name} {quantity})", numbers[index]);
         }
         if context.printer.format == Format::Table {
-            print_note(&format!("{which}: {}", rejected["message"].as_str().unwrap_or_default()));
+            let why = if rejected["kind"] == ErrorKind::OrderNotFound.as_str() {
+                "the basket has no such line; its first line has index 0"
+            } else {
+                rejected["message"].as_str().unwrap_or_default()
+            };
+            print_note(&format!("{which}: {why}"));
         }
     }
     error
