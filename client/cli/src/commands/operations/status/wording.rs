@@ -27,7 +27,13 @@ pub(super) fn advice(step: &NextStep, survey: &Survey, local: Option<&LocalClust
         |it: &ReplicaReport| controls(Name::Replica(it.id)) && it.health.as_ref().is_ok_and(Health::has_no_data);
     let can_reset =
         local.is_some_and(|it| it.directory.is_bootstrapped()) && survey.overview.reports().iter().all(is_empty);
+    // Such a frontend comes from `--url` or `--frontend`, and `bazaar cluster start` would not start it.
+    let is_extra =
+        |name| matches!((name, local), (Name::Frontend(number), Some(it)) if number > it.directory.frontends());
     let command = match step {
+        NextStep::Start(processes) if processes.iter().map(name).all(is_extra) => {
+            return format!("{what} by hand, or check the URL: the local cluster has no such frontend");
+        }
         NextStep::Start(_) if can_start => hint::command("cluster start").to_string(),
         NextStep::Restart(process) | NextStep::RestartForeign(process) | NextStep::Resume(process)
             if let Some(LocalProcess { name, pid, by_hand, .. }) = find(name(process)) =>

@@ -352,6 +352,15 @@ async fn the_status_misses_its_own_frontend_even_if_the_replicas_know_another() 
 
 #[tokio::test]
 #[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "reads the environment of a shell")]
+async fn the_status_does_not_offer_to_start_a_frontend_that_the_local_cluster_lacks() {
+    let local = Local::with(&ALL).await;
+    let (_reserved, closed) = closed_port().await;
+    let output = local.run(&format!("status --frontend http://{closed}")).await;
+    printed(&output, 0, "start frontend-2 by hand, or check the URL: the local cluster has no such frontend");
+}
+
+#[tokio::test]
+#[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "reads the environment of a shell")]
 async fn the_hints_of_the_status_name_the_data_directory_unless_it_is_the_default() {
     for is_default in [true, false] {
         let mut local = Local::with(&[]).await;
