@@ -95,6 +95,9 @@ async fn a_backup_waits_for_a_ready_replica_and_is_described_as_inspect_does() {
     assert_eq!(cluster.plain(&cluster.run("backup inspect file").await.stdout), shown);
     let misplaced = "unexpected file before 'inspect'; see 'bazaar backup inspect --help'";
     cluster.ended(&cluster.run("backup other inspect file").await, 1, misplaced);
+    fs::write(cluster.path("file.gz"), [0x1f, 0x8b].repeat(512)).unwrap();
+    let packed = "invalid backup file.gz: not a bazaar backup; if it is compressed or encrypted, unpack it first";
+    cluster.ended(&cluster.run("backup inspect file.gz").await, 1, packed);
 }
 
 #[tokio::test]
