@@ -268,6 +268,18 @@ def test_the_page_says_that_a_reservation_has_ended():
     tab.reserve().pay().shows(without=["Your reservation"])
 
 
+def test_a_closed_sale_says_so_and_honours_its_reservations():
+    old, holder = Tab(), Tab().reserve(2)
+    modest = Tab().reserve().go("/")
+    catalog.change_stock({"action": "set", "name": shop.STOCK, "open": False})
+    untrue = ["Sold out", "check back", "try again", " left"]
+    assert not Tab().shows("The sale is closed", without=[*untrue, "still pay"]).page.buttons
+    old.press("reserve", quantity=1).shows("The sale had closed", without=untrue).has(0, 0)
+    modest.press("reserve", quantity=2).shows("The sale had closed", without=untrue).has(1, 0)
+    modest.press("continue").pay().has(0, 1)
+    holder.go("/").shows("The sale is closed", "still pay", without=untrue).reserve(1).pay().has(0, 1)
+
+
 def test_a_payment_from_before_a_reset_is_not_refunded_to_the_next_owner_of_its_basket_id():
     tab = Tab().reserve().pay()
     old = payments.authorize(Decimal(98), tab.basket, 1, "another-cluster")
