@@ -280,6 +280,13 @@ def test_a_closed_sale_says_so_and_honours_its_reservations():
     holder.go("/").shows("The sale is closed", "still pay", without=untrue).reserve(1).pay().has(0, 1)
 
 
+def test_an_unknown_reason_in_the_address_is_not_shown():
+    tab = Tab()
+    for reason in "unknown", "items", "__class__":
+        tab.go(f"/?voided={reason}").shows("Your tickets This payment was not charged.")
+        tab.go(f"/?problem={reason}").shows("Your tickets We could not change your reservation.")
+
+
 def test_a_payment_from_before_a_reset_is_not_refunded_to_the_next_owner_of_its_basket_id():
     tab = Tab().reserve().pay()
     old = payments.authorize(Decimal(98), tab.basket, 1, "another-cluster")
