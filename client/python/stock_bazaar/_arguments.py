@@ -2,6 +2,7 @@
 
 import time
 import uuid
+from decimal import Decimal
 from enum import Enum
 from typing import Any
 from urllib.parse import quote
@@ -37,6 +38,15 @@ def account_filter(account: str) -> str | None:
     if account is None:
         raise TypeError("account: expected a string; omit it for all accounts")
     return None if account is ANY_ACCOUNT else account
+
+
+def path_number(number: int | Decimal) -> str:
+    """A database driver can return an id as a Decimal. Text is refused, because "7/cancel?" would change the route."""
+    if not isinstance(number, Decimal):
+        return f"{number:d}"
+    if number.is_finite() and number == number.to_integral_value():
+        return f"{number:.0f}"
+    raise ValueError(f"expected a whole number, got {number!r}")
 
 
 def path_segment(name: str) -> str:

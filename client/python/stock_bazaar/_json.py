@@ -23,7 +23,8 @@ def _amount(value: Decimal) -> str:
 
 def _encodable(value: object) -> object:
     if isinstance(value, Decimal):
-        return f"{_MARK}{_amount(value)}{_MARK}"
+        # A database driver can return a quantity as a Decimal too. Only an integer is valid for both that and money.
+        return f"{_MARK}{_amount(value).removesuffix('.00')}{_MARK}"
     if isinstance(value, Mapping):
         return dict(value)
     raise TypeError(f"Object of type {type(value).__name__} is not JSON serializable")

@@ -5,7 +5,7 @@ from collections.abc import Generator, Iterator, Mapping
 from typing import Any, Literal, Self, cast, overload
 
 from . import types
-from ._arguments import ANY_ACCOUNT, ANY_VERSION, NEW_KEY, account_filter, checked_key, new_key, path_segment
+from ._arguments import ANY_ACCOUNT, ANY_VERSION, NEW_KEY, account_filter, checked_key, new_key, path_number, path_segment
 from ._transport import Transport
 from ._calls import Request
 from ._json import encode
@@ -165,9 +165,8 @@ class Bazaar:
     def get_order(
         self, number: int, *, cluster_id: str | None = None, timeout: float | None = None
     ) -> types.Order:
-        return cast(
-            types.Order, self._data(Request(f"/orders/{number:d}", {}, {"X-Cluster-Id": cluster_id}, timeout))
-        )
+        request = Request(f"/orders/{path_number(number)}", {}, {"X-Cluster-Id": cluster_id}, timeout)
+        return cast(types.Order, self._data(request))
 
     def get_order_by_key(self, key: str, *, timeout: float | None = None) -> types.KeyResult:
         """The outcome of any change. The `type` of the result says which form it has.
@@ -200,7 +199,8 @@ class Bazaar:
         cluster_id: str | None = None,
         timeout: float | None = None,
     ) -> types.Order:
-        return cast(types.Order, self._post(f"/orders/{number:d}/returns", body, key, timeout, cluster_id))
+        path = f"/orders/{path_number(number)}/returns"
+        return cast(types.Order, self._post(path, body, key, timeout, cluster_id))
 
     def stream_orders(
         self,
@@ -222,7 +222,7 @@ class Bazaar:
         return cast(types.Basket, self._post("/baskets", body, key, timeout))
 
     def get_basket(self, id: int, *, timeout: float | None = None) -> types.Basket:
-        return cast(types.Basket, self._data(Request(f"/baskets/{id:d}", timeout=timeout)))
+        return cast(types.Basket, self._data(Request(f"/baskets/{path_number(id)}", timeout=timeout)))
 
     def list_baskets(
         self,
@@ -248,16 +248,17 @@ class Bazaar:
         timeout: float | None = None,
     ) -> types.Basket:
         """Pass the `version` that the hold had when the payment began, and one key per payment. At most one succeeds."""
-        return cast(types.Basket, self._post(f"/baskets/{id:d}/confirm", body, key, timeout, cluster_id))
+        path = f"/baskets/{path_number(id)}/confirm"
+        return cast(types.Basket, self._post(path, body, key, timeout, cluster_id))
 
     def cancel_basket(self, id: int, *, key: str = NEW_KEY, timeout: float | None = None) -> types.Basket:
         """Safe to retry without a key, because a hold ends only once."""
-        return cast(types.Basket, self._post(f"/baskets/{id:d}/cancel", {}, key, timeout))
+        return cast(types.Basket, self._post(f"/baskets/{path_number(id)}/cancel", {}, key, timeout))
 
     def change_basket(
         self, id: int, body: types.BasketChangeBody, *, key: str = NEW_KEY, timeout: float | None = None
     ) -> types.Basket:
-        return cast(types.Basket, self._post(f"/baskets/{id:d}/change", body, key, timeout))
+        return cast(types.Basket, self._post(f"/baskets/{path_number(id)}/change", body, key, timeout))
 
     def return_basket(
         self,
@@ -269,7 +270,8 @@ class Bazaar:
         timeout: float | None = None,
     ) -> types.BasketReturn:
         """The `total` of the result is negative. A retry returns it again, so give the refund a key too."""
-        return cast(types.BasketReturn, self._post(f"/baskets/{id:d}/returns", body, key, timeout, cluster_id))
+        path = f"/baskets/{path_number(id)}/returns"
+        return cast(types.BasketReturn, self._post(path, body, key, timeout, cluster_id))
 
     def list_positions(
         self, account: str, *, after: str | None = None, page_size: int = 1000, timeout: float | None = None

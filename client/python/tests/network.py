@@ -114,6 +114,18 @@ def money_stays_exact(client):
     assert len(server.requests) == 1
 
 
+def a_whole_decimal_is_sent_as_an_integer(client):
+    server = Server()
+    bazaar = client(server.url)
+    with localcontext(prec=1):
+        for sixty in map(Decimal, ["60", "60.000", "6E+1"]):
+            bazaar.change_basket(sixty, {"hold_seconds": sixty, "lines": [{"quantity": sixty}]}, key="k")
+            assert server.requests[-1].line.startswith("POST /baskets/60/change ")
+            assert server.requests[-1].body == b'{"hold_seconds":60,"lines":[{"quantity":60}]}'
+    for number in map(Decimal, ["7.5", "Infinity", "sNaN"]):
+        failure(ValueError, "expected a whole number", bazaar.get_order, number)
+
+
 def a_request_arrives_as_it_was_written(client):
     server = Server(response(body=b'{"data":[{}]}', headers="Set-Cookie: a=b\r\nX-Cluster-Id: c\r\n"), host="shop.test")
     bazaar = client(server.url + "/a b/", token="secret", token_over_http=True)
@@ -574,6 +586,7 @@ signal.signal(signal.SIGALRM, end_hung_test)
 in_thread(loop.run_forever)
 for test in [
     money_stays_exact,
+    a_whole_decimal_is_sent_as_an_integer,
     a_request_arrives_as_it_was_written,
     a_redirect_is_not_followed,
     an_interim_response_is_skipped,
