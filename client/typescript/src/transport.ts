@@ -118,9 +118,9 @@ class Call {
     readonly transport: Transport,
     readonly request: Request,
   ) {
-    request.signal?.throwIfAborted();
     this.#frontend = transport.preferred;
     this.#retryUntil = performance.now() + transport.retryMs;
+    this.throwIfAborted("this call sent nothing");
   }
 
   /** Chooses the frontend. Other calls may have abandoned one while this call waited for its slot. */
@@ -184,7 +184,7 @@ class Call {
     this.#pause = Math.min(2 * this.#pause, PAUSE_MS_MAX);
   }
 
-  /** Aborting does not undo a change, so its caller needs the key. */
+  /** Aborting does not undo a change, or an earlier call with the same key, so its caller needs the key. */
   throwIfAborted(situation: string) {
     const { signal, key } = this.request;
     if (!signal?.aborted) return;

@@ -110,7 +110,10 @@ for (const [name, argumentsText, optionsText, line, headers, body] of rows("requ
       return assert.deepEqual(requests, []);
     }
     await (isStream ? assert.rejects(result, { name: "FeedReset" }) : result);
-    await assert.rejects(call({ ...options, signal: AbortSignal.abort(new Error("enough")) }), /^Error: enough$/);
+    const unknown = { name: "UnknownOutcome", message: /sent nothing; Error: enough/, ...(options.key && { key: options.key.trim() }) };
+    const aborted = call({ ...options, signal: AbortSignal.abort(new Error("enough")) });
+    await assert.rejects(aborted, line.startsWith("POST") ? unknown : /^Error: enough$/);
+    assert.equal(requests.length, isList ? 3 : 1);
     const [first, ...later] = requests;
     const sent = body ? JSON.parse(body) : values.find((value: unknown) => typeof value === "object");
     assert.deepEqual(described(first), [line, headers, sent]);
