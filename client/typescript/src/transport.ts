@@ -1,6 +1,7 @@
 // Sends requests and retries transient failures.
 
 import { randomUUID } from "node:crypto";
+import { setMaxListeners } from "node:events";
 import { setTimeout as sleep } from "node:timers/promises";
 
 import { Slots, type Frontend } from "./connections.js";
@@ -121,6 +122,7 @@ class Call {
     this.#frontend = transport.preferred;
     this.#retryUntil = performance.now() + transport.retryMs;
     this.throwIfAborted("this call sent nothing");
+    if (request.signal) allowSharing(request.signal);
   }
 
   /** Chooses the frontend. Other calls may have abandoned one while this call waited for its slot. */
@@ -201,6 +203,15 @@ class Call {
     // A refusal says nothing about earlier attempts: a token can be revoked after one that has succeeded.
     if (this.#mayHaveHappened || mayHaveHappened || cure === "time") return new UnknownOutcome(key, ...details);
     return new BazaarError(...details);
+  }
+}
+
+/** Each call listens to its signal until it ends, and Node.js 20 reports more than ten listeners as a leak. */
+function allowSharing(signal: AbortSignal) {
+  try {
+    setMaxListeners(Infinity, signal);
+  } catch {
+    // A polyfill's signal has no such limit.
   }
 }
 

@@ -258,3 +258,22 @@ test("calls get a slot in their order, and neither a failure nor a signal loses 
     held.length = 0;
   }
 });
+
+test("any number of calls and streams can share a signal, without a warning or a leak", async (context) => {
+  const { mock } = context.mock.method(process, "emitWarning");
+  const { signal } = new AbortController();
+  const [reads, streams] = [await frontend(replyOf("ok")), await frontend(replyOf("reset:0@d"))];
+  // More than there are slots.
+  const calls = Array.from({ length: 80 }, () => reads.bazaar.getStock("Mug", { signal }));
+  const resets = Array.from({ length: 12 }, () => assert.rejects(streams.bazaar.streamOrders({ signal }).next(), { name: "FeedReset" }));
+  await Promise.all([...calls, ...resets]);
+  assert.deepEqual(mock.calls.map((call) => String(call.arguments[0])), []);
+  // A request keeps its listener until it has closed.
+  for (let turn = 0; turn < 100 && getEventListeners(signal, "abort").length > 0; turn++) await timers.setImmediate();
+  assert.deepEqual(getEventListeners(signal, "abort"), []);
+});
+
+test("a signal may come from a polyfill", async () => {
+  const signal: any = { aborted: false, throwIfAborted() {}, addEventListener() {}, removeEventListener() {} };
+  assert.deepEqual(await (await frontend(replyOf("ok"))).bazaar.getStock("Mug", { signal }), []);
+});
