@@ -50,6 +50,8 @@ def path_number(number: int | Decimal) -> str:
 
 
 def path_segment(name: str) -> str:
+    if not isinstance(name, str):
+        raise TypeError(f"expected a string, got {name!r}")
     # HTTP clients remove these from a path, which then names something else.
     if name in ("", ".", ".."):
         raise ValueError(f"invalid name {name!r}")

@@ -2,6 +2,7 @@
 
 import { randomUUID } from "node:crypto";
 import { readFileSync } from "node:fs";
+import { inspect } from "node:util";
 
 import { Frontend } from "./connections.js";
 import { encode } from "./json.js";
@@ -377,8 +378,9 @@ function checkedKey(key: unknown) {
 }
 
 function segment(name: string) {
+  if (typeof name !== "string") throw new TypeError(`expected a string, got ${inspect(name)}`);
   // HTTP clients remove these from a path, which then names something else.
-  if (typeof name !== "string" || ["", ".", ".."].includes(name)) throw new TypeError(`invalid name "${name}"`);
+  if (["", ".", ".."].includes(name)) throw new TypeError(`invalid name "${name}"`);
   return encodeURIComponent(name);
 }
 

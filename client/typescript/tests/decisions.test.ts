@@ -205,7 +205,7 @@ test("invalid settings, numbers and options are refused", async () => {
     await assert.rejects(untyped.createOrder(BUY, options), /invalid options; .* key, ifMatch, clusterId, signal$/);
   }
   await assert.rejects(untyped.createOrder(Promise.resolve(BUY)), /body: expected plain data, got a Promise$/);
-  await assert.rejects(untyped.getStock(undefined), /invalid name/);
+  await assert.rejects(untyped.getStock(undefined), /expected a string, got undefined/);
   assert.deepEqual(await bazaar.createOrders({ orders: [] }), []);
   assert.deepEqual(requests, []);
 });
