@@ -25,6 +25,7 @@ record() {
 for name in bazaar bin/bazaar scripts/cluster bundles/deploy sudo sh ssh docker kubectl tar cp mkdir mv rm; do eval "$name() { record $name \"\$@\"; }"; done
 sed() { [ "$1" != -i ] || record sed "$@"; }
 for name in cat cd curl date head jq sleep tee .; do eval "$name() { :; }"; done
+tr() { echo entry; }; : >client.entry; : >config/tokens.toml
 echo backup >backup; file=backup; PATH=/nonexistent
 "#;
 

@@ -11,6 +11,7 @@ mod experiments;
 mod fake;
 mod files;
 mod flags;
+mod guides;
 mod lists;
 mod local_cluster;
 mod operations;
