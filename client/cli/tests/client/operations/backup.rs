@@ -7,7 +7,7 @@ use bazaar_runtime::{
     backup::{Archive, FORMAT, Manifest, Reader},
     storage::snapshot_dir::SnapshotDir,
 };
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::scripted::{CLUSTER, OTHER_CLUSTER, Scripted, unpadded};
 use crate::support::{ended, in_time};
@@ -150,6 +150,33 @@ async fn a_series_deletes_only_backups_whose_orders_are_in_the_new_one() {
     cluster.replica(2).reply("GET /admin/digest", [Err(ErrorKind::Internal)]);
     assert_eq!(run("backup series --keep 1 --output json").await, "");
     assert_eq!(fs::read_dir(cluster.path("series")).unwrap().count(), 6);
+}
+
+#[tokio::test]
+async fn a_series_neither_counts_nor_deletes_a_corrupt_backup() {
+    let (cluster, bytes) = with_backup().await;
+    let name = |place| format!("series/orders-2020-01-01T00000{place}.000Z.backup");
+    let truncated = &bytes[..bytes.len() - 1];
+    fs::create_dir(cluster.path("series")).unwrap();
+    for (place, content) in [truncated, &bytes, &bytes, truncated].into_iter().enumerate() {
+        fs::write(cluster.path(&name(place)), content).unwrap();
+    }
+    let existing = || [0, 1, 2, 3].map(|place| cluster.path(&name(place)).exists());
+
+    // With nothing to delete, the old backups are not verified.
+    let output = cluster.run("backup series --keep 5").await;
+    assert_eq!((output.status.code(), &*cluster.plain(&output.stderr)), (Some(0), ""));
+
+    let output = cluster.run("backup series --keep 3").await;
+    assert_eq!(existing(), [true, false, true, true]);
+    for place in [0, 3] {
+        ended(&output, 0, &format!("invalid backup {}: ", name(place)));
+    }
+
+    let output = cluster.run("backup series --keep 3 --output json").await;
+    assert_eq!(existing(), [true, false, false, true]);
+    let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+    assert_eq!((&report["corrupt"], &*cluster.plain(&output.stderr)), (&json!([name(3), name(0)]), ""));
 }
 
 #[tokio::test]

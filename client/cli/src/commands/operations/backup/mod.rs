@@ -12,7 +12,8 @@
 //! A backup file gets its final name only after it has been verified and fsynced. Old backups are deleted only after
 //! that, and only if the new backup contains their orders. For example, `bazaar backup backups --keep 7` writes
 //! `backups/orders.backup.partial`, gives it a timestamped name, and then deletes all but the newest seven
-//! backups of this cluster. If the download is interrupted, the partial file is removed and all old backups stay.
+//! intact backups of this cluster. If the download is interrupted, the partial file is removed and all old backups
+//! stay.
 //!
 //! Start at [`run`].
 
@@ -105,11 +106,15 @@ struct BackupReport {
     taken: Timestamp,
     #[serde(flatten)]
     backup: Verified,
+    /// The old backups that `--keep` found to be corrupt.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    corrupt: Vec<PathBuf>,
 }
 
 impl BackupReport {
     fn new(file: PathBuf, backup: Verified) -> Self {
-        Self { file, taken: Timestamp::from_millis(backup.manifest.taken_unix_s.saturating_mul(1_000)), backup }
+        let taken = Timestamp::from_millis(backup.manifest.taken_unix_s.saturating_mul(1_000));
+        Self { file, taken, backup, corrupt: Vec::new() }
     }
 }
 
@@ -146,12 +151,11 @@ impl Report for BackupReport {
 
 /// Runs `bazaar backup`: saves a backup, streams it to stdout, or inspects an existing one.
 pub async fn run(context: &Context, args: BackupArgs) -> Result<()> {
-    let (file, backup) = match (args.command, args.file) {
+    let report = match (args.command, args.file) {
         (Some(BackupCommand::Inspect { file }), other) => {
             ensure!(other.is_none(), "unexpected file before 'inspect'; see {}", hint::help("backup inspect").quoted());
-            let read = file.clone();
-            let verified = spawn_blocking(move || inspect(&read)).await??;
-            (file, verified)
+            let verified = inspect(&file).await?;
+            BackupReport::new(file, verified)
         }
         (None, Some(file)) if file.as_os_str() == STANDARD_STREAM => {
             ensure!(args.keep.is_none(), CliError::new(Exit::Usage, "--keep needs a directory, not stdout"));
@@ -159,21 +163,21 @@ pub async fn run(context: &Context, args: BackupArgs) -> Result<()> {
         }
         (None, path) => save(context, &path.context("missing the output file")?, args.replica, args.keep).await?,
     };
-    context.printer.print(&BackupReport::new(file, backup));
+    context.printer.print(&report);
     Ok(())
 }
 
 /// Saves a backup in the file `path`. With `keep`, `path` is a directory: the backup is added to it, and old backups
-/// are deleted. Returns the new file and its description. A failed download leaves no file behind.
+/// are deleted. A failed download leaves no file behind.
 async fn save(
     context: &Context,
     path: &Path,
     replica: Option<ReplicaId>,
     keep: Option<NonZeroUsize>,
-) -> Result<(PathBuf, Verified)> {
+) -> Result<BackupReport> {
     let Some(keep) = keep else {
         let draft = DraftFile::begin(path)?;
-        return Ok((path.to_owned(), take(context, replica, |input| draft.fill(input)).await?));
+        return Ok(BackupReport::new(path.to_owned(), take(context, replica, |input| draft.fill(input)).await?));
     };
     make_private(path).with_context(|| format!("cannot create the directory {}", path.display()))?;
     let file = path.join(series::name_at(OffsetDateTime::now_utc()));
@@ -183,13 +187,21 @@ async fn save(
     let replicas = Replica::all(&context.cluster()?, context.frontend.caller());
     let source = replicas.iter().find(|replica| replica.id == verified.manifest.replica);
     let source = source.context("the backup comes from a replica that is not in the configuration")?;
-    let unrelated =
-        series::prune(path, &file, keep, async |old| series::supersedes(&verified.manifest, source, old).await).await?;
-    if unrelated > 0 && context.printer.format == Format::Table {
-        let count = counted(unrelated as u64, "backup");
-        print_note(&format!("also kept {count} that may have orders missing from this cluster; delete them manually"));
+    let supersedes = async |old: &Path| series::supersedes(&verified.manifest, source, old).await;
+    let series::Skipped { unrelated, corrupt } =
+        series::prune(path, &file, keep, supersedes, async |old| inspect(old).await.map(drop)).await?;
+    if context.printer.format == Format::Table {
+        if unrelated > 0 {
+            let count = counted(unrelated as u64, "backup");
+            print_note(&format!(
+                "also kept {count} that may have orders missing from this cluster; delete them manually"
+            ));
+        }
+        for (_, error) in &corrupt {
+            print_note(&format!("{error:#}; it does not count for --keep, so check the disk and delete it manually"));
+        }
     }
-    Ok((file, verified))
+    Ok(BackupReport { corrupt: corrupt.into_iter().map(|(old, _)| old).collect(), ..BackupReport::new(file, verified) })
 }
 
 /// Writes a backup, and nothing else, to stdout.
@@ -210,8 +222,9 @@ fn must_redirect_stdout() -> Result<()> {
     Ok(())
 }
 
-/// Reads a whole backup and verifies its checksums, without unpacking it. Blocks.
-fn inspect(path: &Path) -> Result<Verified> {
+/// Reads a whole backup and verifies its checksums, without unpacking it.
+async fn inspect(path: &Path) -> Result<Verified> {
     let file = open_backup(path).with_context(|| format!("cannot read backup {}", path.display()))?;
-    read_archive(BufReader::new(file), |_| Ok(io::sink())).with_context(|| format!("invalid backup {}", path.display()))
+    let verified = spawn_blocking(|| read_archive(BufReader::new(file), |_| Ok(io::sink()))).await?;
+    verified.with_context(|| format!("invalid backup {}", path.display()))
 }

@@ -40,30 +40,51 @@ fn others(directory: &Path, new: &Path) -> Result<Vec<PathBuf>> {
     Ok(others)
 }
 
-/// Deletes the oldest backups in `directory` until `keep` are left. The backup `new` always stays, even if clock skew
-/// makes it look old.
+/// The old files that [`prune`] has neither counted nor deleted.
+#[derive(Debug, Default)]
+pub(super) struct Skipped {
+    /// The number of files that may have orders which the new backup lacks.
+    pub(super) unrelated: usize,
+    /// The files that failed verification, each with the reason.
+    pub(super) corrupt: Vec<(PathBuf, anyhow::Error)>,
+}
+
+/// Deletes the oldest backups in `directory` until `keep` intact ones are left. The backup `new` always stays, even if
+/// clock skew makes it look old.
 ///
-/// `supersedes` says whether `new` contains everything in an older file. If it does not, that file is neither counted
-/// nor deleted. Returns the number of such files.
+/// `supersedes` says whether `new` contains everything in an older file. `verify` reads a whole file, so it is called
+/// only if there are more than `keep` backups. A file that fails either check is skipped.
 pub(super) async fn prune(
     directory: &Path,
     new: &Path,
     keep: NonZeroUsize,
     supersedes: impl AsyncFn(&Path) -> bool,
-) -> Result<usize> {
+    verify: impl AsyncFn(&Path) -> Result<()>,
+) -> Result<Skipped> {
+    let mut skipped = Skipped::default();
+    let mut superseded = Vec::new();
+    for old in others(directory, new)? {
+        if supersedes(&old).await {
+            superseded.push(old);
+        } else {
+            skipped.unrelated += 1;
+        }
+    }
     // The new backup counts as the first one that is kept.
     let mut kept = 1;
-    let mut unrelated = 0;
-    for old in others(directory, new)? {
-        if !supersedes(&old).await {
-            unrelated += 1;
+    if kept + superseded.len() <= keep.get() {
+        return Ok(skipped);
+    }
+    for old in superseded {
+        if let Err(error) = verify(&old).await {
+            skipped.corrupt.push((old, error));
         } else if kept < keep.get() {
             kept += 1;
         } else {
             fs::remove_file(&old).with_context(|| format!("cannot delete the old backup {}", old.display()))?;
         }
     }
-    Ok(unrelated)
+    Ok(skipped)
 }
 
 /// Whether the new backup, which came from the replica `source`, contains all orders of the backup file `old`.
@@ -89,7 +110,8 @@ mod tests {
         let names = names.iter().map(String::as_str).chain(["orders-1.backup"]);
         let files: Vec<PathBuf> = names.map(|name| directory.path().join(name)).collect();
         files.iter().for_each(|file| fs::write(file, "").unwrap());
-        prune(directory.path(), &files[0], NonZeroUsize::new(3).unwrap(), async |_| true).await.unwrap();
+        let keep = NonZeroUsize::new(3).unwrap();
+        prune(directory.path(), &files[0], keep, async |_| true, async |_| Ok(())).await.unwrap();
         assert_eq!(files.iter().map(|file| file.exists()).collect::<Vec<_>>(), [true, false, true, true, true]);
     }
 }
