@@ -99,6 +99,27 @@ async fn a_renewal_replaces_no_key_if_one_is_a_directory() {
 }
 
 #[tokio::test]
+async fn only_one_command_at_a_time_writes_a_certificate_directory() {
+    let cluster = Scripted::start().await;
+    for (dir, key, lines) in [
+        ("certs", "operator.key", ["certs init", "certs renew", "certs rotate trust", "certs rotate sign"]),
+        ("bundles", "ca.key", ["setup a.example", "setup", "setup --rotate trust", "setup --rotate sign"]),
+    ] {
+        fs::create_dir(cluster.path(dir)).unwrap();
+        let other_command = fs::File::open(cluster.path(dir)).unwrap();
+        let read_key = || fs::read(cluster.path(dir).join(key)).ok();
+        for line in lines {
+            let before = read_key();
+            other_command.lock().unwrap();
+            ended(&cluster.run(line).await, 1, &format!("another command is writing to {dir}; "));
+            assert_eq!(read_key(), before, "{line}");
+            other_command.unlock().unwrap();
+            ended(&cluster.run(line).await, 0, "");
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_command_that_starts_halfway_through_a_renewal_waits_for_the_new_certificate() {
     let cluster = Scripted::start().await;
     ended(&cluster.run("certs init").await, 0, "");

@@ -2,7 +2,7 @@
 //! half-written replacement, and a failed write leaves the existing files unchanged.
 
 use std::{
-    fs::{self, DirBuilder, OpenOptions},
+    fs::{self, DirBuilder, File, OpenOptions, TryLockError},
     io::Write as _,
     os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, chown},
     path::{Path, PathBuf},
@@ -45,6 +45,34 @@ impl NewFile {
     }
 }
 
+/// Keeps other commands from writing to a directory, until it is dropped.
+#[derive(Debug)]
+#[must_use]
+pub(crate) struct Lock(Option<File>);
+
+impl Lock {
+    /// Locks `dir`, or fails if another command has. Take the lock before reading the files that will be replaced.
+    ///
+    /// A directory that cannot be locked is no error, because some network file systems have no locks. If `dir` is
+    /// missing, there is nothing to replace, and [`create`] never overwrites a file.
+    pub(crate) fn take(dir: &Path) -> Result<Self> {
+        let file = File::open(dir).ok();
+        if matches!(file.as_ref().map(File::try_lock), Some(Err(TryLockError::WouldBlock))) {
+            bail!("another command is writing to {}; try again when it has finished", dir.display());
+        }
+        Ok(Self(file))
+    }
+}
+
+impl Drop for Lock {
+    /// Closing the file is not enough while another thread is starting a process, which briefly has a copy of it.
+    fn drop(&mut self) {
+        if let Some(file) = &self.0 {
+            let _ = file.unlock();
+        }
+    }
+}
+
 /// Deletes files that a failed or interrupted write left behind. Ignores errors, so that they do not hide the
 /// original failure.
 fn remove<'a>(paths: impl IntoIterator<Item = &'a Path>) {
@@ -79,7 +107,8 @@ pub(crate) fn create(dir: &Path, files: &[NewFile]) -> Result<()> {
     Ok(())
 }
 
-/// Creates or replaces files. Writes all of them to temporary files before it replaces the first.
+/// Creates or replaces files. Writes all of them to temporary files before it replaces the first. Those have fixed
+/// names, so the caller must keep other commands out, for example with a [`Lock`].
 pub(crate) fn replace(files: &[NewFile]) -> Result<()> {
     // Resolve symbolic links, so that a link stays and the file that it points to is replaced.
     let targets: Vec<PathBuf> =

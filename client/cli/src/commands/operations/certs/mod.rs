@@ -15,6 +15,7 @@
 //! - `init` never overwrites a file.
 //! - `renew` keeps the hosts of the old certificates, and signs only with a CA that `ca.pem` contains.
 //! - All new files are written in full before the first old file is replaced.
+//! - A command that replaces files locks their directory, so that a key and its certificate come from the same run.
 //!
 //! # Example: replacing the CA A with B
 //!
@@ -49,7 +50,10 @@ use clap::{Args, Subcommand};
 use rustls::pki_types::ServerName;
 use serde::Serialize;
 
-use self::{files::NewFile, issue::Issuer};
+use self::{
+    files::{Lock, NewFile},
+    issue::Issuer,
+};
 use crate::{
     context::Context,
     output::{Report, hint},
@@ -171,6 +175,12 @@ impl Subject {
 
 /// Runs `bazaar certs`: creates, renews or lists the certificates, or runs one CA rotation step.
 pub fn run(context: &Context, args: &CertsArgs) -> Result<()> {
+    let _lock = match &args.action {
+        CertsAction::Init(args) | CertsAction::Renew(args) | CertsAction::Rotate { args, .. } => {
+            Some(Lock::take(&args.directory.dir)?)
+        }
+        CertsAction::Show(_) => None,
+    };
     match &args.action {
         CertsAction::Init(args) if is_complete(&context.cluster()?, args) => {
             show::run(context, &args.directory.dir)?;
@@ -195,6 +205,7 @@ pub fn run(context: &Context, args: &CertsArgs) -> Result<()> {
 
 /// Gives every configured process a new certificate. Creates the CA if `dir` has none.
 pub(super) fn provide(config: &ClusterConfig, dir: &Path) -> Result<()> {
+    let _lock = Lock::take(dir)?;
     let args = local_args(dir);
     if dir.join(CA_KEY).exists() {
         renew(config, &args)?;

@@ -41,7 +41,7 @@ use self::{
 use super::{
     certs::{
         CA, CA_KEY,
-        files::{self, NewFile},
+        files::{self, Lock, NewFile},
         issue::Issuer,
         rotate::Step,
     },
@@ -109,6 +109,12 @@ fn setup(args: &SetupArgs) -> Result<SetupReport> {
     let config = args.dir.join(OPERATOR).join(CONFIG);
     let is_new = !args.hosts.is_empty();
     let shown = config.display();
+    if is_new {
+        must_be_distinct(&args.hosts)?;
+        // Only a directory that exists can be locked.
+        files::create_private_dir(&args.dir)?;
+    }
+    let _lock = Lock::take(&args.dir)?;
     match (is_new, config.exists()) {
         (true, false) => create(args)?,
         (false, true) => {}
@@ -144,10 +150,10 @@ fn is_rerun(args: &SetupArgs, config: &Path) -> bool {
         && has(&config.with_file_name(OPERATOR_FILE), operator_toml(args, &token.unwrap_or_default()))
 }
 
-/// Creates the CA and the files that the operator may edit. Fails if one of them exists.
-fn create(args: &SetupArgs) -> Result<()> {
+/// Fails if two hosts share an address or a public name.
+fn must_be_distinct(hosts: &[Host]) -> Result<()> {
     let mut seen = BTreeSet::new();
-    for host in &args.hosts {
+    for host in hosts {
         for name in [&host.address].into_iter().chain(&host.public).collect::<BTreeSet<_>>() {
             let is_new = seen.insert(name);
             if !is_new {
@@ -155,6 +161,11 @@ fn create(args: &SetupArgs) -> Result<()> {
             }
         }
     }
+    Ok(())
+}
+
+/// Creates the CA and the files that the operator may edit. Fails if one of them exists.
+fn create(args: &SetupArgs) -> Result<()> {
     let issuer = Issuer::new()?;
     let scopes = vec![Permission::Admin, Permission::Trade];
     let token = tokens::made(&NewArgs { name: KeyScope::new(OPERATOR)?, scopes, account: None, days: None });
