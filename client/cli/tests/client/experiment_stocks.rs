@@ -21,7 +21,7 @@ use tempfile::TempDir;
 
 use crate::{
     fake::{Fake, error},
-    support::{bazaar, cluster_of_one, command, ended, in_time, text, until, write_config},
+    support::{bazaar, closed_port, cluster_of_one, command, ended, in_time, text, until, write_config},
 };
 
 /// It adds ten stocks if it can, and otherwise uses the existing ones.
@@ -172,4 +172,16 @@ async fn stocks_are_added_only_if_the_replicas_confirm_both_frontends() {
     let output = run(&fake, &format!("{SWEEP} --own-stocks"), &write_config(directory.path(), addresses)).await;
     ended(&output, 5, "cannot access the replicas");
     assert!(fake.state().keys.is_empty());
+}
+
+#[tokio::test]
+async fn a_sweep_trades_nothing_if_its_second_frontend_is_unreachable() {
+    let fake = Fake::start().await;
+    let catalog = Catalog::start(&fake, usize::MAX, ErrorKind::Internal).await;
+    let (_reserved, address) = closed_port().await;
+    for flags in ["", " --all-stocks", " --stock BoarCo"] {
+        let output = run(&fake, &format!("{SWEEP}{flags} --url-uncached http://{address}"), &catalog.config).await;
+        assert!(fake.state().keys.is_empty() && catalog.names("list").is_empty(), "{output:?}");
+        ended(&output, 3, &format!("cannot connect to http://{address}; start that frontend, or check --url-uncached"));
+    }
 }

@@ -50,7 +50,10 @@ use report::{Cache, Measurements, SweepReport};
 
 use super::stocks::{Needs, Policy, StockArgs};
 use crate::{
-    api::{OUTAGE_TIMEOUT, frontend::Frontend},
+    api::{
+        OUTAGE_TIMEOUT,
+        frontend::{Frontend, explained},
+    },
     context::Context,
     load::{
         Load, Plan,
@@ -58,7 +61,7 @@ use crate::{
     },
     output::{
         Report,
-        exit::{CliError, Exit},
+        exit::{CliError, Exit, Failure},
         make_directory,
         terminal::{Signals, live_line, print_note},
         write_file, write_json,
@@ -119,6 +122,9 @@ pub async fn run(context: &Context, args: SweepArgs) -> Result<()> {
         make_directory(directory)?;
     }
     let uncached = args.url_uncached.as_deref().map(|url| context.at(url)).transpose()?;
+    if let Some(uncached) = &uncached {
+        must_be_usable(uncached).await?;
+    }
     let uncached = uncached.as_ref().map(|context| &context.frontend);
     let sweep = async |stocks| measure(context, uncached, &args, stocks).await;
     let needs = Needs { policy: Policy::OwnOrAsk, second_frontend: uncached, wait: OUTAGE_TIMEOUT };
@@ -136,6 +142,21 @@ pub async fn run(context: &Context, args: SweepArgs) -> Result<()> {
         write_file(directory, "run.svg", report.run_chart())?;
     }
     Ok(())
+}
+
+/// Fails if the frontend of `--url-uncached` does not respond or permits no trades. Orders are permanent, so this must
+/// show before the first one is placed on the other frontend.
+async fn must_be_usable(uncached: &Context) -> Result<()> {
+    let frontend = &uncached.frontend;
+    if let Err(error) = uncached.wait_for(frontend.get_stocks()).await {
+        let failure = Failure::from(error);
+        if matches!(failure, Failure::Refused(_)) {
+            let message = format!("cannot connect to {}; start that frontend, or check --url-uncached", frontend.url());
+            bail!(CliError::caused_by(&failure, message));
+        }
+        return Err(explained(frontend, &failure).context("cannot use --url-uncached"));
+    }
+    frontend.must_permit_trades().await.context("cannot use --url-uncached")
 }
 
 /// Warms up each frontend, and then measures every combination of a probability and a frontend `--repeats` times.
