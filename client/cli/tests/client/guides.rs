@@ -76,3 +76,29 @@ fn a_token_whose_entry_was_edited_is_not_replaced() {
         }
     }
 }
+
+fn add_replicas(directory: &Path, before: &str) -> Output {
+    let stub = r#"bazaar() { [ $1 != certs ] || "$binary" "$@"; }"#;
+    paste(directory, &format!("{stub}\n{before}"), include_str!("../../../../docs/guides/replicas.md"), "members add 4")
+}
+
+#[test]
+fn replicas_are_added_only_once_to_a_file_with_crlf() {
+    let directory = checkout();
+    let config = directory.path().join("config/cluster.toml");
+    ended(&add_replicas(directory.path(), ""), 0, "");
+    let saved = fs::read_to_string(&config).unwrap().replace('\n', "\r\n");
+    assert!(saved.contains("\nid = 5\r"));
+    fs::write(&config, &saved).unwrap();
+    ended(&add_replicas(directory.path(), ""), 0, "");
+    assert_eq!(fs::read_to_string(&config).unwrap(), saved);
+}
+
+#[test]
+fn added_replicas_get_certificates_if_tls_was_set_up_by_hand() {
+    let directory = checkout();
+    ended(&add_replicas(directory.path(), "bazaar certs init --dir config/certs"), 0, "");
+    assert!(
+        ["replica-4.pem", "replica-5.pem"].iter().all(|name| directory.path().join("config/certs").join(name).exists())
+    );
+}
