@@ -70,6 +70,22 @@ async fn an_expired_certificate_fails_the_list_but_not_a_rotation() {
 }
 
 #[tokio::test]
+async fn a_renewal_without_the_key_of_the_ca_suggests_what_works() {
+    let cluster = Scripted::start().await;
+    ended(&cluster.run("certs init --dir other").await, 0, "");
+    let output = cluster.run("certs renew").await;
+    ended(&output, 1, "there is no CA in certs; choose the certificate directory with --dir");
+    assert!(!cluster.plain(&output.stderr).contains("certs init"), "{output:?}");
+
+    fs::remove_file(cluster.path("other/ca.key")).unwrap();
+    let rotate = "if it is lost, rotate the CA, starting with: bazaar certs rotate trust --dir ";
+    cluster.ended(&cluster.run("certs renew --dir other").await, 1, rotate);
+    for line in ["rotate trust", "rotate sign", "rotate retire", "renew"] {
+        ended(&cluster.run(&format!("certs {line} --dir other")).await, 0, "");
+    }
+}
+
+#[tokio::test]
 async fn a_certificate_gets_only_hosts_that_a_client_can_match() {
     let cluster = Scripted::start().await;
     for host in ["shop.example:8080", "https://shop.example", "a,b", "[::1]", "", "bücher.example"] {

@@ -264,13 +264,17 @@ fn renew(config: &ClusterConfig, args: &IssueArgs) -> Result<Issued> {
     let dir = &args.directory.dir;
     let key = dir.join(CA_KEY);
     let pem = text_file::read(&key, text_file::SETTINGS).map_err(|error| {
+        let setup = hint::quoted("setup");
+        if matches!(dir.join(CA).try_exists(), Ok(false)) {
+            let next = format!("choose the certificate directory with --dir, or renew bundles with {setup}");
+            return anyhow!("there is no CA in {}; {next}", dir.display());
+        }
         anyhow!(
-            "cannot read the CA's key {}: {}; put it back for this command, renew bundles with {}, or \
-             create a CA with: {}",
+            "cannot read the CA's key {}: {}; put it back for this command, or renew bundles with {setup}; if it is \
+             lost, rotate the CA, starting with: {}",
             key.display(),
             error.root_cause(),
-            hint::quoted("setup"),
-            hint::certs("init", dir)
+            hint::certs("rotate trust", dir)
         )
     })?;
     let mut subjects = subjects(config, &args.hosts);

@@ -216,18 +216,20 @@ fn hints_name_the_directory_of_the_failed_command() {
     let certs = dir.path().join("certs");
     std::fs::create_dir(&certs).unwrap();
     let empty = show::read(&certs, std::time::SystemTime::now()).unwrap_err();
-    let without_ca = renew(&ClusterConfig::parse(CONFIG).unwrap(), &arguments(dir.path())).unwrap_err();
     assert!(empty.to_string().starts_with(&format!("no certificates in {}; ", certs.display())), "{empty}");
+    initialised(dir.path()).unwrap();
+    let with_ca = initialised(dir.path()).unwrap_err();
     let key = certs.join(CA_KEY);
+    std::fs::remove_file(&key).unwrap();
+    let without_key = renew(&ClusterConfig::parse(CONFIG).unwrap(), &arguments(dir.path())).unwrap_err();
     let unreadable = format!(
-        "cannot read the CA's key {}: {}; put it back for this command, renew bundles with {},",
+        "cannot read the CA's key {}: {}; put it back for this command, or renew bundles with {};",
         key.display(),
         std::fs::read(&key).unwrap_err(),
         hint::quoted("setup")
     );
-    assert!(without_ca.to_string().starts_with(&unreadable), "{without_ca}");
-    initialised(dir.path()).unwrap();
-    for error in [empty, without_ca, initialised(dir.path()).unwrap_err()] {
+    assert!(without_key.to_string().starts_with(&unreadable), "{without_key}");
+    for error in [empty, with_ca, without_key] {
         assert!(error.to_string().ends_with(&format!("--dir {}", hint::path_word(&certs))), "{error}");
     }
 }
