@@ -4,6 +4,7 @@
 // scripts. All files share a process, because jsdom loads slowly. tests/e2e/api/packages.rs runs this.
 
 import "./connection.js";
+import "./holds.js";
 import "./lists.js";
 import "./operations.js";
 import "./playground.js";

@@ -121,10 +121,10 @@ test("a dialog sends what the user has changed, for the cluster and the version 
     "/baskets": { data: [hold(4), hold(5, { version: 2, lines: [line("Mug"), line("Pen", { price: 3 })] })] },
   });
   const { routes } = page;
-  page.routes = {};
+  page.routes = { "/baskets/5": { data: routes["/baskets"].data[1] }, "/stocks/Pen": { data: stock("Pen", { price: 3 }) } };
   const set = { action: "set", name: "Pen" };
   const [manage, change] = [button("Pen", "manage"), button(5, "change")];
-  const [mugs, pens] = [wanted("Mug", 2), wanted("Pen", 2, "buy", 3)];
+  const pens = wanted("Pen", 2, "buy", 3);
   const since = { version: 4, on_hand: 9 };
   // Each dialog opens again after it was filled in, and must have forgotten that.
   for (const [opener, fields, path, body, cluster] of [
@@ -134,7 +134,7 @@ test("a dialog sends what the user has changed, for the cluster and the version 
     [manage, { "#manage-price": "2.5", "#manage-open": false }, "/admin/stocks", { ...set, price: 2.5, open: false }, "first"],
     [manage, {}],
     [change, { "#change-lines input": "0", "#change-minutes": "2" }, "/baskets/5/change", { lines: [pens], hold_seconds: 120 }],
-    [change, {}, "/baskets/5/change", { lines: [mugs, pens] }],
+    [change, {}],
     [change, { "#change-lines input": "0", "#change-lines label + label input": "0" }],
     [button(4, "confirm"), null, "/baskets/4/confirm", {}],
     [button(5, "confirm"), null, "/baskets/5/confirm", { version: 2 }],
@@ -151,7 +151,7 @@ test("a dialog sends what the user has changed, for the cluster and the version 
       await page.click("dialog[open] [formnovalidate]");
       assert.deepEqual(page.posts, []);
       await page.click("dialog[open] .primary");
-      page.find("dialog[open]").open = false;
+      page.all("dialog[open]")[0]?.close();
     }
     const sent = page.posts.map(({ path, body, headers }) => [path, body, headers["X-Cluster-Id"]]);
     assert.deepEqual(sent, path ? [[path, body, cluster]] : []);

@@ -165,6 +165,10 @@ function equip(window, page) {
   window.HTMLDialogElement.prototype.showModal = function () {
     this.open = true;
   };
+  window.HTMLDialogElement.prototype.close = function () {
+    this.open = false;
+    this.dispatchEvent(new window.Event("close"));
+  };
   window.addEventListener("submit", (event) => event.preventDefault());
 }
 

@@ -108,13 +108,14 @@ function dropUndecided() {
   undecided = null;
 }
 
-// No click starts an operation while another one waits or is undecided: the user most likely means that one.
-export function submit(doing, path, body, headers) {
+// No click starts an operation while another one waits or is undecided: the user most likely means that one. Returns
+// the error if this call has started an operation, and it was rejected.
+export async function submit(doing, path, body, headers) {
   if (isWaiting || !sender) return;
   undecided ??= savedOperation();
   if (!undecided) {
     undecided = { doing, path, body, headers, key: newKey(), owner: sender.name ?? null };
-    send({ isFirst: true });
+    return send({ isFirst: true });
   } else if (path === undecided.path && JSON.stringify(body) === JSON.stringify(undecided.body)) {
     retry();
   } else {
@@ -143,9 +144,9 @@ async function send({ isFirst }) {
   if (data || isRejected || (isFirst && REFUSALS.includes(error.kind))) {
     dropUndecided();
     onDecided(body, data, error, path);
-  } else {
-    showUndecided(error.message);
+    return error;
   }
+  showUndecided(error.message);
 }
 
 function forget() {

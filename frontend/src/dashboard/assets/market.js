@@ -316,26 +316,149 @@ function confirmHold({ id, version }) {
   submit(`confirming basket ${id}`, `/baskets/${id}/confirm`, version > 1 ? { version } : {});
 }
 
-function askForHoldChange({ id, lines }) {
-  const field = ({ name, quantity }) =>
-    html`<label>${name}<input type="number" required min="0" value="${quantity}"></label>`;
-  byId("change-lines").replaceChildren();
-  show(byId("change-lines"), html`${lines.map(field)}`);
-  const minutes = Object.assign(byId("change-minutes"), { value: "" });
+// A hold's lines by stock: { name, held, quantity }. The dialog cannot offer single lines, because the service always
+// keeps the first units of a stock.
+function stocksOf({ lines }) {
+  const byName = new Map(lines.map(({ name }) => [name, { name, held: [], quantity: 0 }]));
+  for (const line of lines) {
+    byName.get(line.name).held.push(line);
+    byName.get(line.name).quantity += line.quantity;
+  }
+  return [...byName.values()];
+}
+
+// A change resets a price that a manager has set, unless it is sent again, and the API does not say which prices those
+// are. The units then get the price of a later line, or the listed one. A limit catches that only if it is a rise.
+const mayGetCheaper = ({ held, listed }) => held.some(({ price }, index) => price > (held[index + 1]?.price ?? listed));
+
+// The lines that give each stock its `wanted` quantity. They set the prices of the stocks that have `setsPrice`. That is
+// the last resort, because such a price is no longer reserved when another client changes the hold.
+function changedLines(hold, choices) {
+  const left = new Map(choices.map((choice) => [choice.name, { ...choice }]));
+  return hold.lines.flatMap((line) => {
+    const stock = left.get(line.name);
+    const { held, listed, setsPrice } = stock;
+    const kept = Math.min(line.quantity, stock.wanted);
+    stock.wanted -= kept;
+    const added = line === held.at(-1) ? stock.wanted : 0;
+    const part = (quantity, price) => ({ ...requestLine({ ...line, quantity, price }), ...(setsPrice && { price }) });
+    const parts =
+      line.price === listed
+        ? [part(kept + added, listed)]
+        : [part(kept, line.price), { ...part(added, listed), limit_price: Math.min(listed, line.price) }];
+    return parts.filter(({ quantity }) => quantity > 0);
+  });
+}
+
+// What the user must accept before a stock of a hold is changed.
+function priceWarnings(choice) {
+  const { name, wanted, listed } = choice;
+  if (wanted === 0) return [];
+  const price = money(cents(listed));
+  return [
+    !may("manage") && mayGetCheaper(choice) && `If a manager has set the price of ${name}, it becomes ${price}.`,
+  ].filter(Boolean);
+}
+
+// Adds the `listed` price to each choice that keeps units. Then reads the hold, last because a change cannot name the
+// version that it expects.
+async function checkHold(id, choices, signal) {
+  for (const choice of choices.filter(({ wanted }) => wanted > 0)) {
+    const { data, error } = await call(`/stocks/${encodeURIComponent(choice.name)}`, { signal });
+    if (error) return { error };
+    choice.listed = data.price;
+  }
+  return call(`/baskets/${id}`, { signal });
+}
+
+const submitHoldChange = ({ id }, body) => submit(`changing basket ${id}`, `/baskets/${id}/change`, body);
+
+async function changeQuantities(hold, choices, deadline) {
+  for (const choice of choices) choice.setsPrice ||= may("manage") && mayGetCheaper(choice);
+  const lines = changedLines(hold, choices);
+  const error = await submitHoldChange(hold, { lines, ...deadline });
+  // Unless the listed price has just risen, a limit fails only if a manager has set a lower price.
+  const discounted = choices.filter(({ name, listed, setsPrice }) => {
+    const isRevealed = ({ index, kind, price }) =>
+      kind === "price_limit" && lines[index].name === name && price <= listed;
+    return !setsPrice && error?.lines?.some(isRevealed);
+  });
+  if (discounted.length === 0) return;
+  if (may("manage")) {
+    for (const choice of discounted) choice.setsPrice = true;
+    await changeQuantities(hold, choices, deadline);
+  } else {
+    const reason = `a manager has set the price of ${discounted[0].name}, and keeping it needs the scope 'manage'`;
+    showResult(`basket ${hold.id} is unchanged: ${reason}`, true);
+  }
+}
+
+// Shows the dialog, or replaces its content. It stays open until the change can be sent.
+function askForHoldChange(hold, note = "") {
+  const [dialog, minutes, shown] = [byId("change"), byId("change-minutes"), stocksOf(hold)];
+  const field = ({ name, held, quantity }) =>
+    html`<label>${name}${details(...held.map((line) => `${grouped(line.quantity)} at ${money(cents(line.price))}`))}
+      <input type="number" required min="0" value="${quantity}"></label>`;
+  byId("change-title").textContent = `Change basket ${hold.id}`;
+  byId("change-lines").innerHTML = html`${shown.map(field)}<p id="change-note" class="bad" role="alert"></p>`.markup;
+  byId("change-note").textContent = note;
   const inputs = [...byId("change-lines").querySelectorAll("input")];
-  byId("change-lines").oninput = () => {
+  const saveButton = dialog.querySelector(".primary");
+  let checking;
+  function stopChecking() {
+    checking?.abort();
+    saveButton.ariaDisabled = null;
+  }
+
+  async function save() {
+    stopChecking();
+    const deadline = minutes.value ? { hold_seconds: minutes.valueAsNumber * 60 } : undefined;
+    const choices = shown.map((stock, index) => ({ ...stock, wanted: inputs[index].valueAsNumber }));
+    if (choices.every(({ wanted, quantity }) => wanted === quantity)) {
+      dialog.close();
+      if (deadline) submitHoldChange(hold, deadline);
+      return;
+    }
+    const { signal } = (checking = new AbortController());
+    saveButton.ariaDisabled = "true";
+    const { data, error } = await checkHold(hold.id, choices, signal);
+    if (signal.aborted || !dialog.open) return;
+    stopChecking();
+    if (data && data.version !== hold.version) {
+      askForHoldChange(data, "Someone else has changed this hold. These are its quantities now.");
+      return;
+    }
+    const warnings = error ? [] : choices.flatMap(priceWarnings);
+    const question = warnings.length > 0 && `${warnings.join(" ")} Save again to accept.`;
+    if (error) {
+      byId("change-note").textContent = `Cannot check the hold: ${error.message.split(";")[0]}`;
+    } else if (question && question !== byId("change-note").textContent) {
+      byId("change-note").textContent = question;
+    } else {
+      dialog.close();
+      await changeQuantities(hold, choices, deadline);
+    }
+  }
+
+  dialog.onclose = stopChecking;
+  dialog.oninput = () => {
+    stopChecking();
     const isEmpty = inputs.every((input) => input.valueAsNumber === 0);
     inputs[0].setCustomValidity(isEmpty ? "Keep at least one unit, or close this and cancel the hold." : "");
   };
-  ask("change", `Change basket ${id}`, () => {
-    // Added units cost at most what the line does.
-    const wanted = lines.map((line, index) => requestLine({ ...line, quantity: inputs[index].valueAsNumber }));
-    const seconds = minutes.value ? minutes.valueAsNumber * 60 : undefined;
-    submit(`changing basket ${id}`, `/baskets/${id}/change`, {
-      lines: wanted.filter(({ quantity }) => quantity > 0),
-      hold_seconds: seconds,
-    });
-  });
+  // The second half of a double click would accept a warning that the user has not read.
+  saveButton.onclick = ({ detail: clicks }) => clicks <= 1;
+  dialog.onsubmit = (event) => {
+    if (!event.submitter.value) return;
+    event.preventDefault();
+    save();
+  };
+  if (dialog.open) {
+    inputs[0].focus();
+  } else {
+    minutes.value = "";
+    dialog.showModal();
+  }
 }
 
 function handleClick(event) {

@@ -1,0 +1,118 @@
+// What the dialog that changes a hold sends, and what it asks first.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+
+import { TRADER, failure, hold, line, open, pending, stock } from "./page.js";
+
+const CHANGE = "POST /baskets/5/change";
+const MANAGER = [...TRADER.scopes, "manage"];
+const held = (name, quantity, price) => line(name, { quantity, price });
+const atMost = (name, quantity, price) => ({ name, type: "buy", quantity, limit_price: price });
+const exactly = (name, quantity, price) => ({ ...atMost(name, quantity, price), price });
+const tooDear = (index, price) => failure(409, "basket_rejected", "not_applied", { lines: [{ index, kind: "price_limit", price }] });
+const bodies = (page) => page.posts.map(({ body }) => body);
+const noteOf = (page) => page.find("#change").open && page.text("#change-note");
+
+/** Opens the dialog for a hold with these lines. All stocks are listed at 50. */
+async function openDialog(lines, scopes = TRADER.scopes) {
+  const data = hold(5, { lines });
+  const page = await open({
+    "/token": { data: { scopes } },
+    "/baskets": { data: [data] },
+    "/baskets/5": { data },
+    ...Object.fromEntries(lines.map(({ name }) => [`/stocks/${encodeURIComponent(name)}`, { data: stock(name, { price: 50 }) }])),
+    [CHANGE]: { data },
+  });
+  await page.click("[data-action=change]");
+  return page;
+}
+
+/** Enters the quantities of the first stocks, and saves. */
+async function save(page, ...quantities) {
+  for (const [index, quantity] of quantities.entries()) await page.type(`#change-lines label:nth-of-type(${index + 1}) input`, quantity);
+  await page.click("#change .primary");
+}
+
+test("a new deadline is sent without the lines, and no change is not sent", async () => {
+  for (const [minutes, expected] of [["30", [{ hold_seconds: 1800 }]], ["", []]]) {
+    const page = await openDialog([held("Mug", 2, 80)]);
+    await page.type("#change-minutes", minutes);
+    await save(page);
+    assert.deepEqual([bodies(page), noteOf(page)], [expected, false]);
+  }
+});
+
+test("the units that stay keep their prices, by a limit where that is enough", async () => {
+  for (const [lines, quantities, expected] of [
+    [[held("A/B", 2, 40), held("Pen", 2, 50)], [1, 3], [atMost("A/B", 1, 40), atMost("Pen", 3, 50)]],
+    [[held("Mug", 2, 80), held("Pen", 2, 50)], [2, 1], [exactly("Mug", 2, 80), atMost("Pen", 1, 50)]],
+    [[held("Mug", 1, 40), held("Pen", 1, 80), held("Mug", 2, 45)], [2, 0], [atMost("Mug", 1, 40), atMost("Mug", 1, 45)]],
+    [[held("Mug", 1, 45), held("Mug", 1, 40)], [1], [exactly("Mug", 1, 45)]],
+  ]) {
+    const page = await openDialog(lines, MANAGER);
+    await save(page, ...quantities);
+    assert.deepEqual(bodies(page), [{ lines: expected }]);
+  }
+});
+
+test("a discount is sent again if the rejection reveals it, and the token may set prices", async () => {
+  const limited = { lines: [atMost("Pen", 1, 45), atMost("Mug", 2, 40)] };
+  for (const [scopes, price, expected, result] of [
+    [MANAGER, 50, [limited, { lines: [atMost("Pen", 1, 45), exactly("Mug", 2, 40)] }], /^basket 5 held/],
+    [TRADER.scopes, 50, [limited], /^basket 5 is unchanged: a manager has set the price of Mug, .* 'manage'/],
+    // The price has risen since the page read it.
+    [MANAGER, 51, [limited], /^basket_rejected$/],
+  ]) {
+    const page = await openDialog([held("Pen", 2, 45), held("Mug", 2, 40)], scopes);
+    page.routes[CHANGE] = ({ body }) => (body.lines[1].price ? { data: hold(5) } : tooDear(1, price));
+    await save(page, 1);
+    assert.deepEqual(bodies(page), expected);
+    assert.match(page.text("#trade-result"), result);
+  }
+});
+
+test("a token that cannot set prices is warned before it may lower one", async () => {
+  const page = await openDialog([held("Mug", 2, 80)]);
+  await save(page, 1);
+  assert.match(noteOf(page), /^If a manager has set the price of Mug, it becomes 50.00\. Save again/);
+  await page.click("#change .primary", { detail: 2 });
+  assert.deepEqual(bodies(page), []);
+  await save(page);
+  assert.deepEqual(bodies(page), [{ lines: [atMost("Mug", 1, 80)] }]);
+});
+
+test("a hold that another client has changed is shown again instead of overwritten", async () => {
+  const page = await openDialog([held("Mug", 2, 50)]);
+  page.routes["/baskets/5"] = { data: hold(5, { version: 2, lines: [held("Mug", 5, 50), held("Pen", 1, 50)] }) };
+  page.routes["/stocks/Pen"] = page.routes["/stocks/Mug"];
+  await page.type("#change-minutes", "1");
+  await save(page, 1);
+  assert.match(noteOf(page), /^Someone else has changed this hold/);
+  assert.deepEqual([bodies(page), page.all("#change-lines input").map(({ value }) => value)], [[], ["5", "1"]]);
+  await save(page, 4);
+  assert.deepEqual(bodies(page), [{ lines: [atMost("Mug", 4, 50), atMost("Pen", 1, 50)], hold_seconds: 60 }]);
+});
+
+test("quantities are not sent if their check fails, or is overtaken by the user", async () => {
+  for (const path of ["/stocks/Mug", "/baskets/5"]) {
+    const page = await openDialog([held("Mug", 2, 50)]);
+    page.routes[path] = failure(503, "no_leader");
+    await save(page, 1);
+    assert.deepEqual([bodies(page), noteOf(page)], [[], "Cannot check the hold: no_leader"]);
+  }
+  for (const [act, expected] of [
+    [(page) => page.find("#change").close(), []],
+    [(page) => page.type("#change-lines input", "3"), []],
+    [(page) => save(page), [{ lines: [atMost("Mug", 1, 50)] }]],
+  ]) {
+    const page = await openDialog([held("Mug", 2, 50)]);
+    const [response, late] = [page.routes["/baskets/5"], pending()];
+    page.routes["/baskets/5"] = late;
+    await save(page, 1);
+    await act(page);
+    late.resolve(response);
+    await page.pass(0);
+    assert.deepEqual(bodies(page), expected);
+  }
+});
