@@ -116,3 +116,19 @@ test("quantities are not sent if their check fails, or is overtaken by the user"
     assert.deepEqual(bodies(page), expected);
   }
 });
+
+test("added units cost the listed price, once the user has seen it", async () => {
+  for (const [price, scopes, expected] of [
+    [40, TRADER.scopes, [atMost("Mug", 2, 40), atMost("Mug", 1, 60)]],
+    [80, MANAGER, [exactly("Mug", 2, 80), exactly("Mug", 1, 60)]],
+  ]) {
+    const page = await openDialog([held("Mug", 2, price)], scopes);
+    for (const listed of [50, 60]) {
+      page.routes["/stocks/Mug"] = { data: stock("Mug", { price: listed }) };
+      await save(page, 3);
+      assert.deepEqual([bodies(page), noteOf(page)], [[], `Each added Mug costs ${listed}.00. Save again to accept.`]);
+    }
+    await save(page);
+    assert.deepEqual([bodies(page), noteOf(page)], [[{ lines: expected }], false]);
+  }
+});

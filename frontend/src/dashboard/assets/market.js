@@ -342,20 +342,18 @@ function changedLines(hold, choices) {
     stock.wanted -= kept;
     const added = line === held.at(-1) ? stock.wanted : 0;
     const part = (quantity, price) => ({ ...requestLine({ ...line, quantity, price }), ...(setsPrice && { price }) });
-    const parts =
-      line.price === listed
-        ? [part(kept + added, listed)]
-        : [part(kept, line.price), { ...part(added, listed), limit_price: Math.min(listed, line.price) }];
+    const parts = line.price === listed ? [part(kept + added, listed)] : [part(kept, line.price), part(added, listed)];
     return parts.filter(({ quantity }) => quantity > 0);
   });
 }
 
 // What the user must accept before a stock of a hold is changed.
 function priceWarnings(choice) {
-  const { name, wanted, listed } = choice;
+  const { name, held, quantity, wanted, listed } = choice;
   if (wanted === 0) return [];
   const price = money(cents(listed));
   return [
+    wanted > quantity && listed !== held.at(-1).price && `Each added ${name} costs ${price}.`,
     !may("manage") && mayGetCheaper(choice) && `If a manager has set the price of ${name}, it becomes ${price}.`,
   ].filter(Boolean);
 }
