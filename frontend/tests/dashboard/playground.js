@@ -12,17 +12,23 @@ const markup = `<div id="controls"></div><p id="playground-result"></p><p id="sl
   <details id="experiments" open><li data-experiment="election"></li><li data-experiment="replay"></li></details>`;
 const UNSUITABLE = [
   stock("Own"),
+  stock("Samples"),
   stock("Closed", { open: false }),
   stock("Owned", { sellers: "owners" }),
   stock("Gone", { quantity: 0 }),
   stock("Limited", { max_per_account: 9 }),
 ];
 
+/** Responds like `GET /stocks`. */
+const listing = (stocks) => ({ query: { prefix = "", limit } }) => ({
+  data: stocks.filter(({ name }) => name.startsWith(prefix)).sort((a, b) => (a.name < b.name ? -1 : 1)).slice(0, limit),
+});
+
 const node = (id, verbs, look) => `<p data-node="${id}" data-verbs="${verbs}" class="${look}"><b class="name">r${id}</b></p>`;
 const openPlayground = (routes) => open({ "POST /ui/control": { data: {} }, ...routes }, { hash: "#token=t", markup });
 
 test("slow trades use only a sample stock, and each keeps its key until it is decided", async () => {
-  const page = await openPlayground({ "/stocks": { data: UNSUITABLE }, "POST /orders": { data: order(1) } });
+  const page = await openPlayground({ "/stocks": listing(UNSUITABLE), "POST /orders": { data: order(1) } });
   assert.equal(page.window.location.hash, "#/cluster");
   /** Each trade as its type and the number of its key. */
   const keys = [];
@@ -38,12 +44,14 @@ test("slow trades use only a sample stock, and each keeps its key until it is de
   await page.click("#slow-trades");
   assert.deepEqual([await tradesIn(200), page.find("#slow-trades").checked], ["", false]);
   const note = () => page.text("#slow-trades-result");
-  assert.match(note(), /^no sample stock/);
+  assert.match(page.text("#playground-result.bad"), /no sample stock/);
   page.routes["/stocks"] = failure(503, "no_leader");
   await page.click("#slow-trades");
-  assert.equal(note(), "cannot read the stocks");
+  assert.equal(page.text("#playground-result.bad"), "cannot read the stocks");
 
-  page.routes["/stocks"] = { data: [...UNSUITABLE, stock("Sample", { quantity: 1 })] };
+  // More stocks than fit on a page come before the sample.
+  const numbered = Array.from({ length: 1000 }, (_, index) => stock(String(index)));
+  page.routes["/stocks"] = listing([...numbered, ...UNSUITABLE, stock("Sample", { quantity: 1 })]);
   await page.click("#slow-trades");
   assert.deepEqual([await tradesIn(400), note()], ["buy1 sell2", "order 1: sell 1 Sample"]);
   page.routes["POST /orders"] = failure(409, "insufficient_quantity");

@@ -48,6 +48,18 @@ const OPEN_TRADES_MAX = 3;
 
 let trader;
 
+// Returns the first of these stocks that anyone can buy and sell, or else the problem.
+async function findTradable(names) {
+  for (const name of names) {
+    // A name is the first of those that start with it. Unlike a lookup, this is no error if the stock is missing.
+    const { data, error } = await call(`/stocks?${new URLSearchParams({ prefix: name, limit: 1 })}`);
+    if (error) return { problem: "cannot read the stocks" };
+    const stock = data.find((found) => found.name === name);
+    if (stock?.open && stock.sellers === "anyone" && stock.quantity > 0 && !stock.max_per_account) return { stock };
+  }
+  return { problem: "no sample stock, such as GameStart, can be traded" };
+}
+
 // Alternately buys and sells one unit of a sample stock, so that it keeps its quantity. The user's own goods are never
 // traded.
 export async function toggleTrading() {
@@ -55,15 +67,11 @@ export async function toggleTrading() {
   clearInterval(trader);
   result.textContent = "";
   if (!control.checked) return;
-  const { data, error } = await call("/stocks?limit=1000");
-  const samples = data?.filter(({ name }) => control.dataset.stocks.split(" ").includes(name));
-  const stock = samples?.find(
-    ({ open, sellers, quantity, max_per_account }) => open && sellers === "anyone" && quantity > 0 && !max_per_account,
-  );
+  const { stock, problem } = await findTradable(control.dataset.stocks.split(" "));
   clearInterval(trader);
   if (!stock) {
     control.checked = false;
-    result.textContent = error ? "cannot read the stocks" : "no sample stock, such as GameStart, can be traded";
+    showOutcome(problem, true);
   }
   if (!control.checked) return;
   let sent = 0;
@@ -178,12 +186,18 @@ export async function control(verb, name) {
     isBusy = false;
     showControls();
   }, REST_MS);
-  output.classList.toggle("bad", Boolean(error));
   // The page shows the steps of an election or a catch-up itself.
   const lines = data?.output.split("\n").filter((line) => !/^( |\d+ ms )/.test(line));
-  output.textContent = error ? error.message : lines.join("; ");
-  // The next command may come from a terminal, and would make this result stale.
-  const shownMs = error ? ERROR_SHOWN_MS : RESULT_SHOWN_MS;
+  showOutcome(error ? error.message : lines.join("; "), Boolean(error));
+}
+
+// Shows a message under the diagram for a while. The next command may come from a terminal, and would make it stale.
+function showOutcome(text, isBad) {
+  const output = byId("playground-result");
+  output.textContent = text;
+  output.classList.toggle("bad", isBad);
+  const shownMs = isBad ? ERROR_SHOWN_MS : RESULT_SHOWN_MS;
+  clearTimeout(resultTimer);
   resultTimer = setTimeout(() => {
     resultTimer = undefined;
     output.classList.remove("bad");
