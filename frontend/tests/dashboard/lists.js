@@ -226,3 +226,12 @@ test("a history shows only the events of the stock that was chosen last", async 
   assert.deepEqual(page.sent("/events").map(({ query }) => [query.name, query.after]), [["Mug", undefined], ["Mug", "1"], ["Pen", undefined]]);
   assert.equal(page.text("#events-list"), "No events.");
 });
+
+test("an account that a URL cannot name is reported as invalid", async () => {
+  const page = await open();
+  for (const account of [".", ".."]) {
+    await page.type("#account", account);
+    await page.pass(200);
+    assert.equal(page.text("#positions-list"), "Cannot update the positions: account must have a letter or a digit");
+  }
+});

@@ -163,8 +163,11 @@ const positions = new List({
   id: "positions",
   titles: ["Stock", "Owned", "Held"],
   empty: () => (account() ? `${account()} has no positions.` : "Enter an account to see what it owns."),
-  read: (get, after) =>
-    account() ? get(`/accounts/${encodeURIComponent(account())}`, { after, limit: 10 }) : { data: [] },
+  read(get, after) {
+    // The browser would remove these from the path, so the frontend could not reject them.
+    if ([".", ".."].includes(account())) return { error: { message: "account must have a letter or a digit" } };
+    return account() ? get(`/accounts/${encodeURIComponent(account())}`, { after, limit: 10 }) : { data: [] };
+  },
   row: ({ name, quantity, held }) =>
     html`<tr data-key="${name}"><th scope="row">${name}</th><td>${grouped(quantity)}</td><td>${grouped(held)}</td></tr>`,
 });
