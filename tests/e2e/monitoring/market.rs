@@ -244,3 +244,19 @@ async fn a_bound_token_sees_nothing_of_other_accounts_and_a_visitor_nothing() ->
     ensure!(page.eval("document.body.innerHTML.includes('bob')").await? == false, "the page names another account");
     fixture.check_console().await
 }
+
+#[tokio::test]
+#[cfg_attr(not(feature = "browser"), ignore = "needs a browser")]
+async fn a_name_is_shown_with_all_its_spaces() -> Result<()> {
+    let fixture = Fixture::start("").await?;
+    let page = &fixture.browser;
+    let listing = json!({ "action": "list", "name": "A  b", "price": 1, "quantity": 1 });
+    post(&fixture.cluster, "boss", "/admin/stocks", listing).await?;
+    page.click("[data-key='A  b'] [data-action=buy]").await?;
+    for css in ["#stocks", "#orders", "#result"] {
+        page.wait_for_text(css, "A b").await?;
+        let text = page.eval(&format!("document.querySelector('{css}').innerText")).await?;
+        ensure!(text.as_str().is_some_and(|text| text.contains("A  b")), "{css} shows {text}");
+    }
+    fixture.check_console().await
+}
