@@ -135,11 +135,11 @@ impl Event {
         }
     }
 
-    /// The size of this event, for limiting pages: 1 for an order, and otherwise the number of affected stocks.
+    /// The size of this event, for limiting pages: the number of affected stocks, but at least 1.
     pub fn weight(&self) -> usize {
         match self {
             Self::Order(_) => 1,
-            Self::Other(event) => event.changes.len(),
+            Self::Other(event) => event.changes.len().max(1),
         }
     }
 }

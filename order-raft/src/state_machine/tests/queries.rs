@@ -165,3 +165,17 @@ fn a_later_step_of_the_index_keeps_what_the_earlier_ones_have_listed() {
         assert_eq!(Vec::from_iter(orders.iter().map(|order| order.number)), Vec::from_iter((1..=count).rev()));
     }
 }
+
+#[test]
+fn the_index_finds_orders_after_an_event_that_changes_no_stock() {
+    let shop = Shop::new();
+    shop.trade(Buy, 1).unwrap();
+    let hold = shop.hold(1);
+    shop.settle(hold, BasketAction::Change { lines: None, hold_seconds: Some(900) }).unwrap();
+    for _ in 0..2 {
+        let account = "ann".parse().ok().into();
+        let find = FindOrders { name: None, account, after: 0, before: u64::MAX, newest_first: true, limit: 9 };
+        assert_eq!(query(&shop.state, find).0.map(|found| found.orders.len()), Some(1));
+        shop.settle(hold, BasketAction::Change { lines: None, hold_seconds: Some(901) }).unwrap();
+    }
+}
