@@ -157,13 +157,20 @@ impl Generations {
         current_generation(&self.state)
     }
 
-    /// Moves a received snapshot to the directory of the next generation, without using it yet.
+    /// Puts a snapshot into the directory of the next generation, without using it yet.
     pub fn adopt(&self, received: &Path) -> Result<PathBuf> {
         let newest =
             directories(&self.state)?.iter().filter_map(|directory| generation_number(directory)).max().unwrap_or(0);
         let path = self.state.join(generation_name(newest + 1));
-        // The new name must be durable before `CURRENT` refers to it.
-        rename_durably(received, &path)?;
+        // If the state is lost, Raft installs this replica's own checkpoint. That may be the only copy of the orders,
+        // and a crash before the switch deletes the new generation, so it is moved only if it cannot be linked.
+        // Either way, the new name must be durable before `CURRENT` refers to it.
+        if self.is_newest(received) && link_database(received, &path).is_ok() {
+            self.sync_names()?;
+        } else {
+            remove_directory(&path)?;
+            rename_durably(received, &path)?;
+        }
         Ok(path)
     }
 
@@ -290,6 +297,21 @@ impl Generations {
         rename_durably(checkpoint, &aside)?;
         Ok(aside)
     }
+}
+
+/// Makes a database that can be changed without affecting the one in `from`. RocksDB never modifies a table file, so
+/// the two can share those.
+pub(crate) fn link_database(from: &Path, to: &Path) -> io::Result<()> {
+    fs::create_dir(to)?;
+    for entry in fs::read_dir(from)? {
+        let name = entry?.file_name();
+        if Path::new(&name).extension().is_some_and(|extension| extension == "sst") {
+            fs::hard_link(from.join(&name), to.join(&name))?;
+        } else {
+            fs::copy(from.join(&name), to.join(&name))?;
+        }
+    }
+    Ok(())
 }
 
 /// Lists every copy of the state in the data directory `root`, for a recovery: generations, complete checkpoints, and a

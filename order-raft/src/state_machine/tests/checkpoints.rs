@@ -169,6 +169,28 @@ async fn an_installed_snapshot_is_in_use_at_once_and_the_installation_outlasts_t
     assert!(!installing.join().unwrap().unwrap(), "the old state is deleted");
 }
 
+/// Raft installs the replica's own checkpoint if the state is lost. The purged log cannot replace it.
+#[test]
+fn a_checkpoint_outlasts_a_failed_attempt_to_rebuild_the_state_from_it() {
+    let (directory, state) = open();
+    let checkpoint = checkpoint_at(&state, 5);
+    let summary = state.summary();
+    drop(state);
+    fs::remove_dir_all(directory.path().join("state")).unwrap();
+    let state = ReplicatedState::open(directory.path()).unwrap();
+    fs::create_dir(directory.path().join("state/CURRENT.new")).unwrap();
+    assert!(state.install(&checkpoint, Some(log_id(5))).unwrap_err().to_string().starts_with("cannot write"));
+    drop(state);
+
+    let state = ReplicatedState::open(directory.path()).unwrap();
+    assert_eq!(newest(&state).as_ref(), Some(&checkpoint));
+    state.install(&checkpoint, Some(log_id(5))).unwrap();
+    assert_eq!(state.summary(), summary);
+    apply(&state, 6, &listed());
+    state.save().unwrap();
+    assert_eq!(StateDb::position_in(&checkpoint).unwrap(), summary.position, "the checkpoint stays frozen");
+}
+
 #[test]
 fn a_lost_checkpoint_that_cannot_be_replaced_yet_does_not_make_the_state_corrupt() {
     let (directory, state) = open();

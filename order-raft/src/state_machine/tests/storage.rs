@@ -1,7 +1,7 @@
 //! On-disk state tests: snapshots, checkpoints, crashes and corruption.
 
 use super::*;
-use crate::{adapters::state_machine::StateMachine, node::tests::wait_until};
+use crate::{adapters::state_machine::StateMachine, node::tests::wait_until, state_machine::snapshot::stored_states};
 
 /// Checks a fault's kind, and that its message contains `reason`.
 #[track_caller]
@@ -402,7 +402,10 @@ fn a_snapshot_does_not_replace_orders_that_it_lacks() {
         FaultKind::Diverged,
         "its orders differ from the majority's (in the leader's snapshot); it has 1 order",
     );
+    assert!(!fault.message.ends_with("orders"), "{fault}");
     assert_eq!((observer.fault(), observer.summary()), (Some(fault), before.clone()));
+    // A recovery would refuse a directory with two states that differ.
+    assert_eq!(stored_states(other.path()), [observer.generations.current().unwrap()]);
     // The check comes before the switch, so a restart finds the old state too.
     observer.save().unwrap();
     drop(observer);
