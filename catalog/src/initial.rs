@@ -15,8 +15,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{catalog::Catalog, leader, mirror::Serving};
 
-/// The maximum number of stocks listed per request.
-const CHUNK_LISTINGS_MAX: usize = 1_000;
+/// The maximum number of stocks listed per request. A file that ended with a full chunk and has grown since looks like
+/// an interrupted first start, so this is not a round number.
+const CHUNK_LISTINGS_MAX: usize = 997;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// The maximum number of warnings about stocks that were added to the file after the first start.
 const ADDED_LATER_MAX: usize = 20;
@@ -64,13 +65,14 @@ async fn list_missing(catalog: &Catalog, replicas: &Replicas, stocks: &[Listing]
 /// Splits the file's stocks into chunks and returns those not yet listed. `records` is the number of stocks that the
 /// cluster has ever listed.
 ///
-/// A chunk is one log entry, so it is listed atomically. If the cluster knows only some chunks, the first start was
-/// interrupted, and the others are returned. If it has stocks but none from the file, nothing is returned.
+/// A chunk is one log entry, so it is listed atomically, and they are listed in order. So the first start was
+/// interrupted only if the file begins with whole chunks that are known. Any other file was changed later.
 fn missing_chunks(stocks: &[Listing], records: usize, is_known: impl Fn(StockName) -> bool) -> Vec<&[Listing]> {
+    let listed = stocks.iter().take_while(|listing| is_known(listing.name)).count();
+    let was_interrupted = listed > 0 && listed % CHUNK_LISTINGS_MAX == 0;
     let is_missing = |chunk: &&[Listing]| !chunk.iter().any(|listing| is_known(listing.name));
-    let chunks = stocks.chunks(CHUNK_LISTINGS_MAX);
-    let missing: Vec<_> = chunks.clone().filter(is_missing).collect();
-    if records == 0 || missing.len() < chunks.len() { missing } else { Vec::new() }
+    let missing = stocks.chunks(CHUNK_LISTINGS_MAX).filter(is_missing);
+    if records == 0 || was_interrupted { missing.collect() } else { Vec::new() }
 }
 
 /// Submits a chunk of listings to the leader and retries until each is decided.

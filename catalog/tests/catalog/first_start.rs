@@ -37,6 +37,22 @@ async fn a_catalog_is_not_ready_before_its_initial_stocks_are_listed() {
 }
 
 #[tokio::test]
+async fn stocks_that_are_appended_to_the_file_later_are_not_listed_however_many_they_are() {
+    let stock = |number| format!("[[stock]]\nname = \"s{number}\"\nprice = 1\nquantity = 9\n");
+    for [first, later] in [[10, 2_500], [1_000, 1_001]] {
+        let mut cluster = Cluster::with_leases(60, LONG_LEASE_MS).await;
+        let directory = tempfile::tempdir().unwrap();
+        for count in [first, later] {
+            cluster.stocks = (0..count).map(stock).collect();
+            let catalog = cluster.catalog(directory.path()).await;
+            catalog.until_ready().await;
+            catalog.stop().await;
+        }
+        assert_eq!(cluster.leader.listed.lock().concat().len(), first);
+    }
+}
+
+#[tokio::test]
 async fn a_later_stocks_file_is_not_listed_even_if_the_cluster_has_only_one_other_stock() {
     let mut cluster = Cluster::with_leases(60, LONG_LEASE_MS).await;
     let directory = tempfile::tempdir().unwrap();
