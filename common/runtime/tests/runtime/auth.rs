@@ -158,10 +158,20 @@ async fn a_file_that_cannot_be_read_as_a_whole_keeps_the_previous_tokens() {
     let only_reader = entry("page", READER, "\"read\"", "");
     assert_eq!(is_valid_with(&utf16(&format!("\u{feff}{only_reader}"))), [false, true]);
     // A token that was deleted or commented out is revoked, even if nothing else is valid.
-    for revoked in [curly(&entry("till", TRADER, "\"read\"", "")), only_reader.replace("hash", "# hash").into(), vec![]]
-    {
+    for revoked in [
+        curly(&entry("till", TRADER, "\"read\"", "")),
+        only_reader.replace("hash", "# hash").into(),
+        b"expires = 2030-01-01\n".into(),
+        b"scopes = [\n  \"read\",\n]\n".into(),
+        vec![],
+    ] {
         assert_eq!(is_valid_with(content().as_bytes()), [true, true]);
         assert_eq!(is_valid_with(&revoked), [false, false]);
+    }
+    // What is left of a deleted entry does not revoke the entry before it.
+    for rest in ["[[token]]\n", "[[token]] # till\r\n# name = 'till'\r\n\r\nscopes = ['trade']\r\n"] {
+        assert_eq!(is_valid_with(content().as_bytes()), [true, true]);
+        assert_eq!(is_valid_with(format!("{only_reader}{rest}").as_bytes()), [false, true]);
     }
 }
 

@@ -152,10 +152,12 @@ impl Tokens {
             entries.last_mut().expect("there is a first one").1 += line;
         }
         // A fragment without `name` or `hash` is not an entry, so join it to the previous one. Otherwise a stray header
-        // could cut `account` or `expires` off an entry, which would then be valid with more privileges.
+        // could cut `account` or `expires` off an entry, which would then be valid with more privileges. What is left
+        // of a deleted entry has only its header and scopes, and must not cost the previous one.
         entries.dedup_by(|(_, later), (_, first)| {
-            let is_stray =
-                !later.lines().any(|line| ["name", "hash"].iter().any(|key| line.trim_start().starts_with(key)));
+            let is_entry = code_lines(later).any(|line| line.starts_with("name") || line.starts_with("hash"));
+            let is_leftover = code_lines(later).all(|line| line == "[[token]]" || line.starts_with("scopes"));
+            let is_stray = !is_entry && !is_leftover;
             if is_stray {
                 first.push_str(later);
             }
@@ -185,11 +187,11 @@ impl Tokens {
     }
 
     /// Whether `text` is a tokens file in which one of these tokens is missing or commented out. The text need not be
-    /// valid.
+    /// valid. It is some other file only if it has sections, and none for a token.
     pub(super) fn is_any_deleted_in(&self, text: &str) -> bool {
-        let code: String = input::lines(text).filter_map(|line| line.split('#').next()).collect();
-        let code = code.to_ascii_lowercase();
-        text.contains("[token") && self.0.keys().any(|hash| !code.contains(hash.to_hex().as_str()))
+        let code = code_lines(text).collect::<String>().to_ascii_lowercase();
+        let is_other_file = code_lines(text).any(|line| line.starts_with('[')) && !text.contains("[token");
+        !is_other_file && self.0.keys().any(|hash| !code.contains(hash.to_hex().as_str()))
     }
 
     /// Returns a warning if no token is valid, or if the last valid token of a client expires soon. Tokens that are
@@ -230,6 +232,11 @@ fn check_account(accounts: &mut Accounts, Token { name, account, .. }: &Token) -
         "token {name}: an earlier token with this name has a different account; choose another name"
     );
     Ok(())
+}
+
+/// The lines of `text` that have more than a comment, without the comment and the spaces around them.
+fn code_lines(text: &str) -> impl Iterator<Item = &str> {
+    input::lines(text).filter_map(|line| line.split('#').next()).map(str::trim).filter(|line| !line.is_empty())
 }
 
 /// Validates one entry of the tokens file, and converts it to a token.
