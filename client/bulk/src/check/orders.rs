@@ -2,7 +2,7 @@
 
 use bazaar_protocol::{api::OrderView, status::health::counted};
 use bazaar_shop::{IdempotencyKey, StockName};
-use foldhash::HashMap;
+use foldhash::{HashMap, HashSet};
 
 use super::{PROBLEMS_MAX, Row, keys::Keys};
 
@@ -15,8 +15,10 @@ pub struct OrderAudit {
     last_number: u64,
     /// The basket to which the last order belongs, if any.
     last_basket: Option<u64>,
-    /// The key of the last order and the number of the buy that it returns, if it is a return.
-    last_return: Option<(IdempotencyKey, u64)>,
+    /// The key of the last order, if it is a return.
+    return_key: Option<IdempotencyKey>,
+    /// The buys that the request with that key has returned.
+    returned: HashSet<u64>,
     highest_versions: HashMap<StockName, u64>,
     keys: Keys,
     /// Descriptions of gaps in the order numbers.
@@ -41,11 +43,15 @@ impl OrderAudit {
         // verify that these orders are exactly the basket's lines.
         let continues_basket = order.basket.is_some() && order.basket == self.last_basket;
         self.last_basket = order.basket;
-        // The returns of a basket also share one key. So a return may repeat the previous order's key (field 0 of the
-        // pair) if it returns a different buy (field 1).
-        let this_return = order.returns.map(|number| (order.key.clone(), number));
-        let continues_return = matches!((&self.last_return, &this_return), (Some(last), Some(this)) if last.0 == this.0 && last.1 != this.1);
-        self.last_return = this_return;
+        // The returns of a basket also share one key, but each returns a different buy.
+        let continues_return = order
+            .returns
+            .is_some_and(|buy| self.return_key.as_ref() == Some(&order.key) && !self.returned.contains(&buy));
+        if !continues_return {
+            self.return_key = order.returns.map(|_| order.key.clone());
+            self.returned.clear();
+        }
+        self.returned.extend(order.returns);
         if !continues_basket && !continues_return {
             self.keys.add(order.key.as_str(), order.number);
         }
@@ -184,6 +190,9 @@ mod tests {
         };
         assert_eq!(details(&[back(1, "a", 7), back(2, "a", 8), back(3, "b", 9)]), ["1..3", "2 keys", "1 traded stock"]);
         assert_eq!(details(&[back(1, "a", 7), back(2, "a", 7)])[1], "order 2 reuses the key of order 1");
+        let twice = [back(1, "a", 7), back(2, "a", 8), back(3, "a", 7), back(4, "a", 8)];
+        assert_eq!(details(&twice)[1], "order 3 reuses the key of order 1");
+        assert_eq!(details(&[back(1, "a", 7), back(2, "b", 8), back(3, "b", 7)])[1], "2 keys");
     }
 
     #[test]
