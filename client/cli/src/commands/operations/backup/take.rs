@@ -6,7 +6,7 @@ use std::{
     io::{self, Read, Write},
     os::{
         fd::AsFd as _,
-        unix::fs::{OpenOptionsExt as _, PermissionsExt as _},
+        unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _},
     },
     path::{Path, PathBuf},
     time::{Duration, Instant},
@@ -195,6 +195,11 @@ impl DraftFile {
                 return Ok(Self { partial: own, file: file.to_owned(), output, is_kept: false });
             }
         }
+        // The command that had the lock may have given this file its final name since it was opened.
+        let (opened, named) = (output.metadata()?, partial.symlink_metadata());
+        if !named.is_ok_and(|named| (named.dev(), named.ino()) == (opened.dev(), opened.ino())) {
+            bail!("{shown} is a link, or another backup has just used it");
+        }
         // The mode above applies only to a new file, so set the permissions in case the file already existed.
         output
             .set_permissions(Permissions::from_mode(PRIVATE))
@@ -350,6 +355,18 @@ mod tests {
         let error = draft.fill(&archive()[..]).unwrap_err().to_string();
         assert_eq!(error, format!("cannot sync {}", directory.path().join("backup").display()));
         assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0);
+    }
+
+    /// A command that opens the partial file just before another one renames it is in the same position.
+    #[test]
+    fn a_finished_backup_is_not_truncated_through_the_name_of_the_partial_file() {
+        let directory = tempfile::tempdir().unwrap();
+        let finished = directory.path().join("finished");
+        fs::write(&finished, "orders").unwrap();
+        std::os::unix::fs::symlink(&finished, directory.path().join("backup.partial")).unwrap();
+        let error = DraftFile::begin(&directory.path().join("backup")).unwrap_err().to_string();
+        assert!(error.ends_with("backup.partial is a link, or another backup has just used it"), "{error}");
+        assert_eq!(fs::read(finished).unwrap(), b"orders");
     }
 
     #[test]
