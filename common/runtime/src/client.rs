@@ -269,7 +269,7 @@ mod tests {
         for url in ["https://shop.example", "http://LocalHost:1", "http://127.0.0.2", "http://[::1]:1"] {
             assert!(has_token(url, false), "{url}");
         }
-        for host in ["10.0.0.1", "[fd00::1]", "localhost.example", "127.0.0.1.example"] {
+        for host in ["10.0.0.1", "[fd00::1]", "localhost.example", "notlocalhost", "a.localhost", "127.0.0.1.example"] {
             let url = format!("HTTP://{host}");
             assert!(has_token(&url, true) && !has_token(&url, false), "{url}");
         }

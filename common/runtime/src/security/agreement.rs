@@ -141,6 +141,12 @@ mod tests {
                 auth.reload();
                 assert_eq!(changed(), expected);
             }
+            for fields in ["['admin']", "['read']\naccount = 'alice'", "['read']\nexpires = 2999-01-01"] {
+                fs::write("tokens.toml", tokens[0].replace("['read']", fields) + &tokens[1]).unwrap();
+                auth.reload();
+                assert_eq!(changed(), [Shared::Tokens], "{fields}");
+            }
+            write(&[0, 1]);
             load(true);
             assert_eq!(changed(), [Shared::Settings]);
 

@@ -139,6 +139,7 @@ mod tests {
             for host in ["evil.example:8080", "shop.example.evil.example", "127.0.0.1.evil.example", "evil.example."] {
                 assert!(!allowed.contains(host), "{host}");
             }
+            assert!(!allowed.contains("evilshop.example") && !allowed.contains("evil.shop.example"));
         }
         assert!(!hosts("", "127.0.0.1").contains("evil.example"));
         assert!(hosts("", "0.0.0.0").contains("any.example"));
@@ -174,6 +175,9 @@ mod tests {
             ("[::1]:8080", "http://[::1]:8080", true),
             ("127.0.0.1:8080", "http://127.0.0.1:9090", false),
             ("127.0.0.1:8080", "https://evil.example", false),
+            ("shop.example", "https://shop.example.evil.example", false),
+            ("shop.example", "https://evilshop.example", false),
+            ("shop.example", "https://shop.example:8443", false),
             ("127.0.0.1:8080", "ftp://127.0.0.1:8080", false),
             ("127.0.0.1:8080", "null", false),
         ] {

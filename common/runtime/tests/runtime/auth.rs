@@ -182,6 +182,7 @@ fn invalid_files_are_rejected() {
         (entry("a", "x", "", ""), "token a: scopes: expected"),
         (entry("a b", "x", "\"read\"", ""), "token name must be"),
         (entry("a", "x", "\"admin\"", "account = \"b\""), "token a: the scopes admin and manage act for all accounts"),
+        (entry("a", "x", "'trade', 'manage'", "account = 'b'"), "token a: the scopes admin and manage act for all"),
         (entry("a", "x", "\"read\"", "account = \"\""), "token.account"),
         (
             entry("a", "x", "\"read\"", "") + &entry("a", "y", "\"read\"", "account = \"b\""),
@@ -200,6 +201,20 @@ fn invalid_files_are_rejected() {
         let error = format!("{:#}", Tokens::parse(&text).unwrap_err());
         assert!(error.contains(why), "{error}");
     }
+}
+
+/// Tokens with the same name share their idempotency keys.
+#[tokio::test]
+async fn a_server_skips_a_token_whose_name_belongs_to_another_account() {
+    let dir = TempDir::new().unwrap();
+    let auth = auth(&dir, false);
+    let tokens =
+        [("old", "account = 'alice'"), ("other", "account = 'bob'"), ("all", ""), ("new", "account = 'alice'")];
+    let text = tokens.map(|(token, account)| entry("app", token, "'trade'", account)).concat();
+    fs::write(dir.path().join("tokens.toml"), text).unwrap();
+    auth.reload();
+    let found = tokens.map(|(token, _)| checked(&auth, &[&format!("Bearer {token}")], Permission::Trade).err());
+    assert_eq!(found, [None, Some(ErrorKind::Unauthenticated), Some(ErrorKind::Unauthenticated), None]);
 }
 
 #[tokio::test]
@@ -259,6 +274,26 @@ async fn a_stream_may_continue_as_long_as_its_token_may_read() {
     fs::write(dir.path().join("tokens.toml"), entry("till", TRADER, "\"trade\"", "")).unwrap();
     auth.reload();
     assert!(!may_continue());
+}
+
+#[tokio::test]
+async fn a_stream_may_continue_only_while_its_token_has_the_same_account() {
+    let dir = TempDir::new().unwrap();
+    let auth = auth(&dir, false);
+    let bind = |account| {
+        fs::write(dir.path().join("tokens.toml"), entry("page", READER, "'read'", account)).unwrap();
+        auth.reload();
+    };
+    let headers = with(&[&format!("Bearer {READER}")]);
+    let accounts = ["", "account = 'alice'", "account = 'bob'"];
+    for first in accounts {
+        bind(first);
+        let may_continue = auth.still_permits(&headers, auth.check(&headers, Permission::Read).unwrap());
+        for later in accounts {
+            bind(later);
+            assert_eq!(may_continue(), first == later, "from {first:?} to {later:?}");
+        }
+    }
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 use std::{
     fs,
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -10,17 +11,24 @@ use bazaar_protocol::{CommitStatus, config::TlsConfig, internal::ClientHello};
 use bazaar_runtime::{
     CallError, HttpLimits, JsonResponse, Tls,
     link::Dialer,
-    security::tls::{Connector, Identity},
+    security::tls::{Connector, HandshakeError, Identity},
     serve,
 };
 use rcgen::{BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair};
-use rustls::{HandshakeKind, NamedGroup};
+use rustls::{
+    ClientConfig, HandshakeKind, NamedGroup, RootCertStore, ServerConfig,
+    crypto::ring::sign::any_supported_type,
+    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
+    sign::{CertifiedKey, SingleCertAndKey},
+    version::{TLS12, TLS13},
+};
 use tempfile::TempDir;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
     time::timeout,
 };
+use tokio_rustls::{TlsAcceptor, TlsConnector};
 use tokio_util::{either::Either, sync::CancellationToken};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -206,6 +214,61 @@ async fn clients_without_a_certificate_of_the_ca_are_rejected() {
 }
 
 #[tokio::test]
+async fn a_client_with_an_expired_certificate_is_rejected() {
+    let directory = Directory::new();
+    directory.sign_catalog();
+    let served = served(&directory).await;
+    let expired = directory.connector(Some(directory.sign_until(2_001, "operator", &["operator.bazaar.internal"])));
+    let error = CallError::from(get_path(&expired, &served, "/look").await.unwrap_err());
+    assert_eq!(format!("{error:?}"), "Untrusted(AlertReceived(CertificateExpired))");
+}
+
+/// Certificates are public. Only the signature in the handshake shows that a peer owns the one that it presents.
+#[tokio::test]
+#[allow(deprecated, reason = "these builders use ring, as the product does")]
+async fn a_certificate_without_its_key_is_rejected_by_servers_and_by_clients() {
+    const REPLICA: &str = "replica-1.bazaar.internal";
+    let directory = Directory::new();
+    directory.sign_catalog();
+    let tls = Tls::load(Some(&directory.config()), Identity::Catalog).unwrap();
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    let listener = tls.internal(listener);
+    let connect = async || (TcpStream::connect(address).await.unwrap(), listener.accept().await.unwrap().0);
+    let (acceptor, connector) = (listener.acceptor().unwrap(), tls.connector());
+    let mut roots = RootCertStore::empty();
+    roots.add(CertificateDer::from_pem_file(directory.file("ca.pem")).unwrap()).unwrap();
+    let (certificate, own_key) = directory.sign("replica-1", &[REPLICA]);
+    let (_, other_key) = directory.sign("other", &[REPLICA]);
+    for (key, expected) in [(own_key, None), (other_key, Some("invalid peer certificate: BadSignature"))] {
+        let chain = vec![CertificateDer::from_pem_file(&certificate).unwrap()];
+        let key = any_supported_type(&PrivateKeyDer::from_pem_file(key).unwrap()).unwrap();
+        let pair = Arc::new(SingleCertAndKey::from(CertifiedKey::new(chain, key)));
+        for version in [&TLS12, &TLS13] {
+            let client = ClientConfig::builder_with_protocol_versions(&[version]).with_root_certificates(roots.clone());
+            let client = TlsConnector::from(Arc::new(client.with_client_cert_resolver(Arc::clone(&pair) as _)));
+            let (outgoing, incoming) = connect().await;
+            let (accepted, _connected) = tokio::join!(
+                acceptor.accept(incoming, TIMEOUT),
+                client.connect("catalog.bazaar.internal".try_into().unwrap(), outgoing),
+            );
+            let refusal = accepted.err().map(|error| match error {
+                HandshakeError::Failed(error) => error.to_string(),
+                HandshakeError::Plain(_) => panic!("no TLS"),
+            });
+            assert_eq!(refusal.as_deref(), expected, "a client with {version:?}");
+
+            let server = ServerConfig::builder_with_protocol_versions(&[version]).with_no_client_auth();
+            let server = TlsAcceptor::from(Arc::new(server.with_cert_resolver(Arc::clone(&pair) as _)));
+            let (outgoing, incoming) = connect().await;
+            let (connected, _accepted) = tokio::join!(connector.to_host(outgoing, REPLICA), server.accept(incoming));
+            let refusal = connected.err().map(|error| error.to_string());
+            assert_eq!(refusal.as_deref(), expected, "a server with {version:?}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn clients_reject_the_certificate_of_another_process() {
     let directory = Directory::new();
     directory.sign_catalog();
@@ -215,6 +278,9 @@ async fn clients_reject_the_certificate_of_another_process() {
     assert!(connector.to_host(connect().await, "catalog.bazaar.internal").await.is_ok());
     assert_wrong_name(connector.to_host(connect().await, "replica-2.bazaar.internal").await);
     assert_wrong_name(connector.to_host(connect().await, "127.0.0.2").await);
+    // The certificate is valid for the host, but a link needs the name of its process.
+    let mut dialer = Dialer::new(connector, Identity::Replica(1), Identity::Replica(2), served.address.clone());
+    assert_wrong_name(dialer.dial(ClientHello { wants_status: false }, None).await);
 }
 
 #[tokio::test]
@@ -378,19 +444,26 @@ async fn a_public_certificate_is_replaced_only_by_one_that_is_valid_now() {
 }
 
 #[tokio::test]
-async fn a_ca_that_is_added_to_the_file_is_trusted_after_a_reload() {
+async fn a_ca_is_trusted_for_clients_and_servers_only_while_it_is_in_the_file() {
     let [directory, next] = [Directory::new(), Directory::new()];
     directory.sign_catalog();
     let served = served(&directory).await;
     let [old, new] = [&directory, &next]
         .map(|signer| directory.connector(Some(signer.sign("operator", &["operator.bazaar.internal"]))));
-    let error = CallError::from(get_path(&new, &served, "/look").await.unwrap_err());
-    assert!(matches!(error, CallError::Untrusted(_)), "{error:?}");
-    let both = [&directory, &next].map(|signer| fs::read(signer.file("ca.pem")).unwrap());
-    fs::write(directory.file("ca.pem"), both.concat()).unwrap();
-    served.tls.reload();
-    for connector in [old, new] {
-        assert_eq!(get_path(&connector, &served, "/look").await.unwrap().0, 200);
+    next.sign_catalog();
+    let new_server = Tls::load(Some(&next.config()), Identity::Catalog).unwrap();
+    let outgoing = served.tls.connector();
+    let cas = [&directory, &next].map(|signer| fs::read(signer.file("ca.pem")).unwrap());
+    for (count, is_trusted) in [(1, false), (2, true), (1, false)] {
+        fs::write(directory.file("ca.pem"), cas[..count].concat()).unwrap();
+        served.tls.reload();
+        assert_eq!(get_path(&old, &served, "/look").await.unwrap().0, 200);
+        match get_path(&new, &served, "/look").await.map_err(CallError::from) {
+            Ok((200, _)) if is_trusted => {}
+            Err(CallError::Untrusted(_)) if !is_trusted => {}
+            other => panic!("with {count} CAs: {other:?}"),
+        }
+        assert_eq!(accepts(&outgoing, &new_server, "catalog.bazaar.internal").await, is_trusted, "with {count} CAs");
     }
 }
 
