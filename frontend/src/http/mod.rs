@@ -270,3 +270,21 @@ pub(crate) fn path_text(path: Result<Path<String>, PathRejection>) -> Result<Str
 pub(crate) fn path_stock(path: Result<Path<String>, PathRejection>) -> Result<StockName, ApiFailure> {
     Ok(StockName::new(&path_text(path)?)?)
 }
+
+#[cfg(test)]
+mod tests {
+    use bazaar_runtime::http::fair::Pool;
+
+    use super::*;
+
+    /// Otherwise clients that do not read their responses could fill the memory.
+    #[tokio::test]
+    async fn a_large_response_keeps_its_memory_as_long_as_its_bytes_exist() {
+        let pool = Pool::new(100);
+        let response = large_json(pool.take(10).await.unwrap(), &"page");
+        let bytes = axum::body::to_bytes(response.into_body(), usize::MAX).await.unwrap();
+        assert_eq!((&bytes[..], pool.used()), (&b"\"page\"\n"[..], 10));
+        drop(bytes);
+        assert_eq!(pool.used(), 0);
+    }
+}

@@ -245,3 +245,11 @@ async fn invalid_http_requests_are_rejected_and_execute_no_trade() {
     assert!(bazaar.shared.world().requests.is_empty());
     assert_eq!(bazaar.post("/orders", body).await.status, 200);
 }
+
+#[tokio::test]
+async fn the_public_name_is_accepted_as_a_host_and_other_names_are_not() {
+    let bazaar = bazaar_with("public_name = 'shop.example'").await;
+    let get = |host| send(bazaar.client.get(format!("http://{}/stocks", bazaar.public)).header("host", host));
+    assert_eq!(get("shop.example").await.status, 200);
+    get("other.example").await.assert_error(403, "forbidden", "unknown host name");
+}

@@ -126,3 +126,16 @@ async fn a_return_and_a_confirmation_reach_the_leader_with_their_own_numbers() {
     ];
     assert_eq!(bazaar.shared.world().operations, expected);
 }
+
+#[tokio::test]
+async fn a_change_reaches_the_leader_with_both_its_lines_and_its_deadline() {
+    let bazaar = bazaar().await;
+    bazaar.post("/baskets/1/change", json!({"lines": lines(2), "hold_seconds": 600}).to_string()).await;
+    let operation = bazaar.shared.world().operations.pop();
+    let Some(Operation::OnBasket(BasketRequest { action: BasketAction::Change { lines, hold_seconds }, .. })) =
+        operation
+    else {
+        panic!("{operation:?}")
+    };
+    assert_eq!((lines.map(|lines| lines.len()), hold_seconds), (Some(2), Some(600)));
+}

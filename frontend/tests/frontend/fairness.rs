@@ -79,12 +79,12 @@ async fn single_trades_and_reads_leave_room_for_other_clients() {
     );
 }
 
-/// Announces bodies of `mib` MiB without sending them, and checks that one client gets 32 MiB. `start` is the request
-/// line, with any further headers.
-async fn take_all_memory(bazaar: &Bazaar, start: &str, mib: usize) -> Vec<TcpStream> {
+/// Announces bodies of `mib` MiB without sending them, and checks that one client gets memory for `count` of them.
+/// `start` is the request line, with any further headers.
+async fn take_all_memory(bazaar: &Bazaar, start: &str, mib: usize, count: usize) -> Vec<TcpStream> {
     let head = format!("{start}\r\nhost: x\r\nexpect: 100-continue\r\ncontent-length: {}\r\n\r\n", mib << 20);
     let mut open = Vec::new();
-    for expected in std::iter::repeat_n("100", 32 / mib).chain(["503"]) {
+    for expected in std::iter::repeat_n("100", count).chain(["503"]) {
         let mut stream = TcpStream::connect(bazaar.public).await.unwrap();
         let mut response = [0; 12];
         stream.write_all(head.as_bytes()).await.unwrap();
@@ -102,13 +102,20 @@ async fn take_all_memory(bazaar: &Bazaar, start: &str, mib: usize) -> Vec<TcpStr
 #[tokio::test]
 async fn unfinished_stock_batches_take_only_their_share_of_the_memory() {
     let (bazaar, _dir) = with_tokens("").await;
-    take_all_memory(&bazaar, "POST /admin/stocks/batch HTTP/1.1\r\nauthorization: Bearer manager", 2).await;
+    take_all_memory(&bazaar, "POST /admin/stocks/batch HTTP/1.1\r\nauthorization: Bearer manager", 2, 16).await;
+}
+
+/// A basket also reserves memory for its response, and a change for the lines that the basket already has.
+#[tokio::test]
+async fn unfinished_baskets_take_only_their_share_of_the_memory() {
+    let take = async |start, count| take_all_memory(&bazaar().await, start, 1, count).await;
+    tokio::join!(take("POST /baskets HTTP/1.1", 8), take("POST /baskets/1/change HTTP/1.1", 7));
 }
 
 #[tokio::test]
 async fn unfinished_batches_take_only_their_share_of_the_memory() {
     let bazaar = bazaar().await;
-    let _open = take_all_memory(&bazaar, "POST /orders/batch HTTP/1.1", 4).await;
+    let _open = take_all_memory(&bazaar, "POST /orders/batch HTTP/1.1", 4, 8).await;
     assert_eq!(status(bazaar.post_to("/orders/batch").json(&batch("small", 10))).await, 200);
     let large = other_client().post(format!("http://{}/orders/batch", bazaar.public)).json(&batch("large", 8_192));
     assert_eq!(status(large).await, 200);

@@ -55,6 +55,17 @@ fn flags_replace_their_settings_and_are_checked_like_them() {
 }
 
 #[test]
+fn a_variable_allows_a_public_address_without_tls_only_if_it_is_true() {
+    let (directory, _others) = configured();
+    for (value, is_allowed) in [("true", true), ("1", true), ("false", false), ("0", false), ("", false)] {
+        let mut command = frontend(&directory, "--check --public 0.0.0.0:8080");
+        let output = command.env("BAZAAR_INSECURE", value).output().unwrap();
+        let is_refused = String::from_utf8_lossy(&output.stderr).contains("cannot listen on 0.0.0.0:8080 without TLS");
+        assert_eq!((output.status.success(), is_refused), (is_allowed, !is_allowed), "{value:?}: {output:?}");
+    }
+}
+
+#[test]
 fn each_tls_flag_names_its_own_file() {
     let (directory, _others) = configured();
     certificates::write(directory.path(), ["frontend", "shop"]).unwrap();

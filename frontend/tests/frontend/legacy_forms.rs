@@ -1,5 +1,7 @@
 //! Legacy request forms. Their responses are compared verbatim.
 
+use bazaar_shop::StockName;
+
 use crate::fakes::{BAD_QUANTITY, Bazaar, NO_LEADER, NOT_A_NUMBER, TestResponse, bazaar, send};
 
 fn plain(response: &TestResponse) -> (u16, &str) {
@@ -34,6 +36,13 @@ async fn a_flat_stock() {
 }
 
 #[tokio::test]
+async fn the_quantity_of_a_flat_stock_excludes_held_units() {
+    let bazaar = bazaar().await;
+    bazaar.shared.world().stocks.get_mut(&"GameStart".parse::<StockName>().unwrap()).unwrap().held = 30;
+    assert_eq!(bazaar.get("/stocks?stock_name=GameStart").await.json()["quantity"], 70);
+}
+
+#[tokio::test]
 async fn a_legacy_lookup_returns_the_same_as_the_current_one() {
     let bazaar = bazaar().await;
     let legacy = bazaar.get("/lookup?stock=GameStart").await;
@@ -54,6 +63,9 @@ async fn a_trade_with_the_legacy_fields() {
     assert_eq!((plain(&first), first.header("idempotency-key")), ((200, r#"{"order_no":1}"#), "k"));
     let again = bazaar.post_keyed("k", body).await;
     assert_eq!((plain(&again), again.header("idempotency-replayed")), ((200, r#"{"order_no":1}"#), "true"));
+    let with_tag = |tag| send(bazaar.post_to("/orders").header("if-match", tag).body(body));
+    assert_failed(&with_tag("\"1@bazaar-1\"").await, 412, "its version is 2");
+    assert_eq!(plain(&with_tag("\"2@bazaar-1\"").await), (200, r#"{"order_no":2}"#));
 }
 
 #[tokio::test]

@@ -381,12 +381,14 @@ async fn the_keys_of_a_bound_token_show_nothing_of_its_former_account() {
     let post = |path, key, body| bazaar.post_to(path).bearer_auth(token).header("idempotency-key", key).json(&body);
     let trade = || post("/orders", "trade", json!({"name": "GameStart", "type": "buy", "quantity": 1}));
     let give_back = || post("/baskets/1/returns", "return", json!({}));
-    let by_key = || send(bazaar.client.get(format!("http://{}/orders/by-key/trade", bazaar.public)).bearer_auth(token));
+    let by_key =
+        |key| send(bazaar.client.get(format!("http://{}/orders/by-key/{key}", bazaar.public)).bearer_auth(token));
     assert_eq!(send(trade()).await.status, 200);
     let key = IdempotencyKey::new("return").unwrap().scoped(Some(&KeyScope::new(token).unwrap()));
     let outcome = Outcome::Returned { first: 1, count: 1, total_cents: 1_599 };
     bazaar.shared.world().outcomes.insert(key, StoredOutcome { fingerprint: 0, log_index: 1, outcome });
-    assert_eq!([send(trade()).await.status, send(give_back()).await.status, by_key().await.status], [200; 3]);
+    assert_eq!([send(trade()).await.status, send(give_back()).await.status], [200; 2]);
+    assert_eq!([by_key("trade").await.status, by_key("return").await.status], [200; 2]);
 
     bazaar.shared.world().orders[0].account = Some(AccountId::new("bob").unwrap());
     for retry in [trade(), give_back()] {
@@ -394,7 +396,9 @@ async fn the_keys_of_a_bound_token_show_nothing_of_its_former_account() {
         let error = json!({"code": 404, "kind": "order_not_found", "message": "order not found", "outcome": "unknown"});
         assert_eq!(body, json!({"error": error}));
     }
-    by_key().await.assert_error(404, "key_not_found", "key not found");
+    for key in ["trade", "return"] {
+        by_key(key).await.assert_error(404, "key_not_found", "key not found");
+    }
 }
 
 #[tokio::test]

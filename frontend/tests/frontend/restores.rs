@@ -1,9 +1,13 @@
 //! Versions and order numbers from before a restore.
 
-use bazaar_protocol::limits::BATCH_TRADES_MAX;
+use bazaar_protocol::{api::cluster_number::NO_VERSION, limits::BATCH_TRADES_MAX};
+use bazaar_shop::{ListingChange, Operation};
 use serde_json::{Value, json};
 
-use crate::fakes::{Bazaar, TestResponse, bazaar, bazaar_with, send};
+use crate::{
+    fakes::{Bazaar, TestResponse, bazaar, bazaar_with, send},
+    permissions::with_tokens,
+};
 
 const TRADE: &str = r#"{"name":"GameStart","type":"buy","quantity":1}"#;
 const RESTORED: &str = "the cluster was restored or replaced";
@@ -42,6 +46,48 @@ async fn a_new_etag_works_after_the_restore() {
     assert_eq!(send(lookup.header("if-none-match", &tag)).await.status, 304);
     let response = buy(&bazaar, "k", &tag).await;
     assert_eq!((response.status, response.header("x-cluster-id")), (200, "restored-1"));
+}
+
+#[tokio::test]
+async fn a_version_belongs_to_the_cluster_in_its_etag_or_else_to_that_in_the_header() {
+    let bazaar = bazaar().await.restore(0).await;
+    let buy = |tag, cluster| {
+        send(bazaar.post_to("/orders").header("if-match", tag).header("x-cluster-id", cluster).body(TRADE))
+    };
+    for (tag, cluster) in [("\"1@bazaar-1\"", "restored-1"), ("\"1\"", "bazaar-1")] {
+        buy(tag, cluster).await.assert_error(412, "stock_changed", RESTORED);
+    }
+    for (tag, cluster) in [("\"1\"", "restored-1"), ("\"2@restored-1\"", "bazaar-1")] {
+        assert_eq!(buy(tag, cluster).await.status, 200, "{tag} {cluster}");
+    }
+}
+
+#[tokio::test]
+async fn a_stock_change_keeps_its_reference_but_its_version_only_in_its_own_cluster() {
+    let (bazaar, _directory) = with_tokens("").await;
+    let change = json!({"action": "set", "name": "BoarCo", "quantity": 5, "version": 7, "reference": "count 12"});
+    for (path, body) in [("/admin/stocks", change.clone()), ("/admin/stocks/batch", json!({"changes": [change]}))] {
+        for (cluster, version) in [("bazaar-1", 7), ("other-1", NO_VERSION)] {
+            send(bazaar.post_to(path).bearer_auth("manager").header("x-cluster-id", cluster).json(&body)).await;
+            let operations = std::mem::take(&mut bazaar.shared.world().operations);
+            let Some(Operation::Listing(listing)) = operations.first() else { panic!("{operations:?}") };
+            let ListingChange::Update(update) = listing.change else { panic!("{listing:?}") };
+            assert_eq!((update.version, json!(listing.reference)), (Some(version), json!("count 12")), "{path}");
+        }
+    }
+}
+
+/// With `key_reused` instead of its receipt, the client would buy again.
+#[tokio::test]
+async fn a_batch_with_a_token_and_an_old_version_repeats_its_trade_from_the_backup() {
+    let post = async |bazaar: &Bazaar| {
+        let trade = json!({"key": "kept", "name": "GameStart", "type": "buy", "quantity": 1, "stock_version": 1});
+        send(bazaar.post_to("/orders/batch").bearer_auth("trader").json(&json!({"orders": [trade]}))).await.json()
+    };
+    let (bazaar, _directory) = with_tokens("").await;
+    let first = post(&bazaar).await;
+    assert_eq!(first["data"][0]["transaction_number"], 1, "{first}");
+    assert_eq!(post(&bazaar.restore(1).await).await, first);
 }
 
 #[tokio::test]
@@ -197,6 +243,20 @@ async fn a_basket_of_another_cluster_is_not_returned() {
     assert_eq!(bazaar.shared.world().operations.len(), 1);
     send(bazaar.post_to("/baskets/1/returns").header("x-cluster-id", "restored-1")).await;
     assert_eq!(bazaar.shared.world().operations.len(), 2);
+}
+
+/// The hold in the backup may have reached the same version with other lines.
+#[tokio::test]
+async fn a_hold_is_not_confirmed_with_a_version_of_another_cluster() {
+    let bazaar = bazaar().await.restore(0).await;
+    bazaar.shared.world().add_hold("till", "alice", 1);
+    let confirm = |cluster, body| send(bazaar.post_to("/baskets/1/confirm").header("x-cluster-id", cluster).body(body));
+    let refused = confirm("bazaar-1", r#"{"version":1}"#).await;
+    refused.assert_error(421, "wrong_cluster", "this state of the basket belongs to another cluster");
+    assert!(bazaar.shared.world().operations.is_empty());
+    for (cluster, body) in [("restored-1", r#"{"version":1}"#), ("bazaar-1", "{}")] {
+        assert_eq!(confirm(cluster, body).await.status, 200, "{cluster} {body}");
+    }
 }
 
 #[tokio::test]

@@ -169,6 +169,11 @@ async fn after_a_restore_every_stream_sends_a_reset_and_all_orders() {
     reopen(&bazaar, "5").await.expect_reset("cursor 5 has no cluster id").await;
     Follower::open(&bazaar, "?after=5").await.expect_reset("cursor 5 has no cluster id").await;
     Follower::open(&bazaar, "?after=5@bazaar-1").await.expect_reset("restored from a backup or replaced").await;
+    // The header names the cluster of a number that has none.
+    let url = format!("http://{}/orders/stream?after=5", bazaar.public);
+    let of = |cluster| Follower::sent(bazaar.client.get(&url).header("x-cluster-id", cluster));
+    of("bazaar-1").await.expect_reset("restored from a backup or replaced").await;
+    assert_eq!(of("restored-1").await.numbers(1).await, [6]);
 }
 
 #[tokio::test]

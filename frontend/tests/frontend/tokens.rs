@@ -4,6 +4,7 @@ use std::{fs, time::Duration};
 
 use bazaar_frontend::Options;
 use bazaar_runtime::security::auth::tokens::hash;
+use bazaar_shop::{IdempotencyKey, KeyScope, Outcome, order::StoredOutcome};
 use bazaar_test_support::wait_until;
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -106,7 +107,7 @@ async fn streams_end_when_their_token_is_revoked() {
     let options = Options { keep_alive_every: Duration::from_millis(50), ..Options::default() };
     let (bazaar, dir) = guarded_of(options, "").await;
     let mut streams = Vec::new();
-    for path in ["/orders/stream", "/ui/events"] {
+    for path in ["/orders/stream", "/events/stream", "/ui/events"] {
         let url = format!("http://{}{path}", bazaar.public);
         let mut stream = bazaar.client.get(&url).bearer_auth("page").send().await.unwrap();
         assert_eq!(stream.status(), 200);
@@ -219,4 +220,31 @@ async fn only_the_sender_of_an_order_sees_its_key() {
     }
     let page = bazaar.data_as("shop", "/orders").await;
     assert_ne!(page[0]["key"], page[1]["key"], "hidden keys are still different");
+    for (token, start) in [("till", "secret"), ("shop", "hidden:")] {
+        let events = bazaar.data_as(token, "/events").await;
+        assert!(events[0]["order"]["key"].as_str().unwrap().starts_with(start), "{token}: {events}");
+    }
+}
+
+#[tokio::test]
+async fn only_the_creator_of_a_basket_sees_its_key() {
+    let (bazaar, _dir) = guarded("").await;
+    bazaar.shared.world().add_hold("till", "alice", 1);
+    for (token, key) in [("till", "hold-1"), ("boss", "hidden:1")] {
+        assert_eq!(bazaar.data_as(token, "/baskets/1").await["key"], key);
+        assert_eq!(bazaar.data_as(token, "/baskets").await[0]["key"], key);
+        assert_eq!(send(bazaar.post_to("/baskets/1/cancel").bearer_auth(token)).await.json()["data"]["key"], key);
+    }
+}
+
+#[tokio::test]
+async fn the_key_of_a_rejected_basket_returns_its_lines_to_the_token_that_sent_it() {
+    let (bazaar, _dir) = guarded("").await;
+    let key = IdempotencyKey::new("k").unwrap().scoped(Some(&KeyScope::new("till").unwrap()));
+    let stored = StoredOutcome { fingerprint: 0, log_index: 1, outcome: Outcome::BasketRejected };
+    bazaar.shared.world().outcomes.insert(key, stored);
+    let retry = bazaar.post_to("/baskets").bearer_auth("till").header("idempotency-key", "k");
+    let retry = send(retry.body(format!(r#"{{"lines":[{TRADE}]}}"#))).await;
+    retry.assert_error(409, "basket_rejected", "lines[0]: stock not found");
+    assert_eq!(bazaar.data_as("till", "/orders/by-key/k").await["rejection"]["lines"][0]["kind"], "stock_not_found");
 }

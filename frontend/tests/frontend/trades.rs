@@ -66,6 +66,8 @@ async fn a_trade_can_require_a_price_and_a_version() {
     let outdated = trade(&etag).await;
     outdated.assert_error(412, "stock_changed", "its version is 2");
     assert_eq!(outdated.json()["error"]["outcome"], "not_applied");
+    // A proxy that compresses responses makes their tags weak.
+    trade(&format!("W/{etag}")).await.assert_error(412, "stock_changed", "its version is 2");
     for tag in ["2", "\"x\"", "*", "\"1\", \"2\""] {
         let keyed = bazaar.post_to("/orders").header("if-match", tag).header("idempotency-key", "k2").body(BUY_3);
         let invalid = send(keyed).await;

@@ -4,7 +4,9 @@ use std::ops::Bound;
 
 use bazaar_protocol::query::{FindEvents, FindOrders, FoundEvents, FoundOrders, Page, Query, QueryResult};
 use bazaar_protocol::query::{ReadOrder, TypedQuery};
-use bazaar_shop::{Order, feed::Event, feed::Progress, limits::BASKET_LINES_MAX};
+use bazaar_shop::{
+    Order, Outcome, Rejection, basket::RejectedLines, feed::Event, feed::Progress, limits::BASKET_LINES_MAX,
+};
 
 use super::World;
 
@@ -21,7 +23,10 @@ impl World {
         match query {
             Query::Find(query) => query.encode_output(&self.has_index.then(|| self.find_orders(query))),
             Query::Basket(query) => query.encode_output(&self.holds.iter().find(|hold| hold.id == query.0).cloned()),
-            Query::Rejected(query) => query.encode_output(&None),
+            Query::Rejected(query) => {
+                let stored = self.outcomes.get(&query.0).filter(|stored| stored.outcome == Outcome::BasketRejected);
+                query.encode_output(&stored.map(|_| RejectedLines(vec![(0, Rejection::StockNotFound)])))
+            }
             Query::Holds(query) => {
                 let found = self.holds.iter().filter(|hold| match &query.token {
                     Some(token) => hold.key.scope() == Some(token),
@@ -47,12 +52,13 @@ impl World {
                 query.encode_output(&orders.iter().find(|order| order.number == query.0).map(read_order))
             }
             Query::Newest(query) => query.encode_output(&orders.last().map(read_order)),
-            Query::Outcome(query) => query.encode_output(
-                &self
-                    .outcomes
-                    .get(&query.0)
-                    .map(|stored| (stored.clone(), orders.iter().find(|order| order.key == query.0).map(read_order))),
-            ),
+            Query::Outcome(query) => query.encode_output(&self.outcomes.get(&query.0).map(|stored| {
+                let order = orders.iter().find(|order| match stored.outcome {
+                    Outcome::Returned { first, .. } => order.number == first,
+                    _ => order.key == query.0,
+                });
+                (stored.clone(), order.map(read_order))
+            })),
             Query::Orders(query) => {
                 let rest = orders.iter().filter(|order| order.number > query.after).map(read_order);
                 query.encode_output(&Page::new(rest, query.limit, self.log_index))
