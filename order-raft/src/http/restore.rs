@@ -208,6 +208,7 @@ mod tests {
     use bazaar_protocol::{ApiError, config::ClusterConfig};
     use bazaar_runtime::{Caller, HttpLimits, serve};
     use bazaar_shop::Command;
+    use bazaar_test_support::certificates;
     use bytes::Bytes;
     use clap::Parser;
     use serde_json::{Value, json};
@@ -304,9 +305,12 @@ mod tests {
         let routes = Routes::start().await;
         let config = routes.data.path().join("cluster.toml");
         let missing_files = format!("{CONFIG}[tls]\nca = 'ca.pem'\ncertificate = 'own.pem'\nkey = 'own.key'\n");
+        certificates::write(routes.data.path(), ["replica-1"]).unwrap();
+        let missing_tokens = missing_files.replace("own", "replica-1") + "[auth]\ntokens = 'tokens.toml'\n";
         for (text, reasons) in [
             ("no configuration".into(), ["it could not restart", "cluster.toml"]),
             (missing_files, ["it could not restart", ".pem"]),
+            (missing_tokens, ["it could not restart", "cannot load the tokens"]),
             (CONFIG.replace(":2", ":4"), ["its addresses in the configuration have changed", "restart it first"]),
         ] {
             fs::write(&config, text).unwrap();

@@ -5,7 +5,7 @@ use bazaar_protocol::{
     api::headers,
     internal::{ClientHello, StatusReport, ToReplica},
     limits::{BATCH_TRADES_MAX, PAGE_ORDERS_DEFAULT, PAGE_ORDERS_MAX, READS_ORDERS_MAX},
-    query::{OrderByNumber, Query, TypedQuery},
+    query::{OrderByNumber, OrdersAfter, Query, TypedQuery},
 };
 use bazaar_runtime::{
     CallError, Caller,
@@ -13,7 +13,11 @@ use bazaar_runtime::{
     link::{Dialer, Link},
     security::tls::{Connector, Identity},
 };
-use bazaar_shop::{Operation, codec::Extensible, operation::NewBasket};
+use bazaar_shop::{
+    Operation,
+    codec::Extensible,
+    operation::{Actor, BasketAction, BasketRequest, NewBasket, Return},
+};
 use futures::{StreamExt, future::join_all};
 use serde_json::{Value, json};
 
@@ -30,7 +34,7 @@ use crate::{
     state_machine::{
         families::FAMILIES,
         store::StateDb,
-        tests::{add_rows_with_late_corruption, bulky_trades, list_many, listing, open_for_tasks},
+        tests::{add_rows_with_late_corruption, bulky_trades, key, list_many, listing, open_for_tasks},
     },
 };
 
@@ -135,6 +139,13 @@ async fn the_largest_calls_are_served_in_full_and_larger_ones_are_refused() {
     let most = READS_ORDERS_MAX as u64;
     assert_eq!(read(most).await, Ok(Vec::from_iter(1..=most)));
     assert_eq!(read(most + 1).await, invalid(format!("request at most {most} orders at a time")));
+    // A page counts with its limit.
+    let rest = READS_ORDERS_MAX - PAGE_ORDERS_MAX;
+    for (limit, expected) in [(rest, Ok(2)), (rest + 1, invalid(format!("request at most {most} orders at a time")))] {
+        let pages = [PAGE_ORDERS_MAX, limit].map(|limit| Query::from(OrdersAfter { after: 0, limit }));
+        let results = in_time(link.call(|caller| ToReplica::Read(pages.into(), caller), None)).await.unwrap();
+        assert_eq!(results.map(|results| results.len()).map_err(reason), expected);
+    }
 }
 
 #[tokio::test]
@@ -205,7 +216,7 @@ async fn one_backup_runs_at_a_time_and_one_whose_files_cannot_be_read_ends_with_
 
 /// Only frontends check traders' tokens.
 #[tokio::test]
-async fn the_catalog_submits_no_trade_even_among_listings() {
+async fn the_catalog_submits_nothing_but_listings() {
     let cluster = Cluster::start(0).await;
     cluster.release(u64::MAX);
     let link = link(&cluster, Identity::Catalog).await;
@@ -220,8 +231,14 @@ async fn the_catalog_submits_no_trade_even_among_listings() {
         format!("{} may not submit this operation", Identity::Catalog),
         Some(CommitStatus::NotApplied),
     ));
-    for operations in [vec![buy(1)], vec![list(), buy(1)], vec![buy(1), list()]] {
-        assert_eq!(submit(operations).await, refusal);
+    let action = BasketAction::Confirm { version: None };
+    let confirm = Operation::OnBasket(BasketRequest { key: key("c"), id: 1, action, actor: Actor::Admin, lines: None });
+    let give_back =
+        Operation::Return(Return { key: key("r"), number: 1, quantity: None, restock: true, actor: Actor::Admin });
+    for other in [buy(1), hold(60), confirm, give_back] {
+        for operations in [vec![other.clone()], vec![list(), other.clone()], vec![other.clone(), list()]] {
+            assert_eq!(submit(operations).await, refusal, "{other:?}");
+        }
     }
     assert_eq!(cluster.state.applied_index(), before);
     assert_eq!(submit(vec![list()]).await, Ok(()));
@@ -296,6 +313,17 @@ async fn requests_and_versions_of_another_cluster_are_refused_and_say_nothing_ab
     assert_eq!(cluster.state.totals().orders, 0);
     let own = one().header(headers::CLUSTER_ID, CLUSTER).header("if-match", format!("\"1@{CLUSTER}\""));
     assert_eq!(own.send().await.unwrap().status(), 200);
+}
+
+#[tokio::test]
+async fn a_trade_that_requires_another_version_of_its_stock_is_rejected() {
+    let cluster = Cluster::start(0).await;
+    cluster.release(u64::MAX);
+    let request = Caller::new().post(url(&cluster, "/orders")).header(headers::IDEMPOTENCY_KEY, "k");
+    let request = request.header("if-match", format!("\"9@{CLUSTER}\""));
+    refused(request.json(&json!({"name": "A", "type": "buy", "quantity": 1})), ErrorKind::StockChanged, "version is 1")
+        .await;
+    assert_eq!(cluster.state.totals().orders, 0);
 }
 
 #[tokio::test]

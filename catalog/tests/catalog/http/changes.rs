@@ -140,19 +140,19 @@ async fn with_tokens_only_an_admin_changes_stocks_at_the_catalog() {
     let data = tempfile::tempdir().unwrap();
     let catalog = cluster.catalog(data.path()).await;
     catalog.until_listed().await;
-    let restock = || {
-        let request = Caller::new().http().post(format!("{}/admin/stocks", catalog.url));
-        request.json(&json!({"name": "BoarCo", "action": "restock", "quantity": 5}))
-    };
-    expect_error(restock().send().await.unwrap(), 401, "unauthenticated", "missing token").await;
-    let with = async |token: &str| restock().bearer_auth(token).send().await.unwrap();
-    expect_error(with("stranger").await, 401, "unauthenticated", "the token is invalid").await;
-    for token in ["read", "trade", "manage"] {
-        expect_error(with(token).await, 403, "forbidden", &format!("the token '{token}' lacks the scope 'admin'"))
-            .await;
+    let change = json!({"name": "BoarCo", "action": "restock", "quantity": 5});
+    for (path, body, total) in [("stocks", change.clone(), 15), ("stocks/batch", json!({"changes": [change]}), 20)] {
+        let restock = || Caller::new().http().post(format!("{}/admin/{path}", catalog.url)).json(&body);
+        expect_error(restock().send().await.unwrap(), 401, "unauthenticated", "missing token").await;
+        let with = async |token: &str| restock().bearer_auth(token).send().await.unwrap();
+        expect_error(with("stranger").await, 401, "unauthenticated", "the token is invalid").await;
+        for token in ["read", "trade", "manage"] {
+            expect_error(with(token).await, 403, "forbidden", &format!("the token '{token}' lacks the scope 'admin'"))
+                .await;
+        }
+        assert_eq!(with("admin").await.status(), 200);
+        assert_eq!(quantity(&catalog, "/stocks/BoarCo").await, total, "only one request to {path} was applied");
     }
-    assert_eq!(with("admin").await.status(), 200);
-    assert_eq!(quantity(&catalog, "/stocks/BoarCo").await, 15, "only one request was applied");
     catalog.stop().await;
 }
 
