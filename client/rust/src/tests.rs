@@ -156,17 +156,48 @@ async fn frontends_are_probed_again_only_after_a_failure_that_another_one_may_no
 }
 
 #[tokio::test]
-async fn a_denied_retry_has_an_unknown_outcome_only_if_the_first_attempt_may_have_happened() {
-    for (first, is_unknown) in [(ErrorKind::OutcomeUnknown, true), (ErrorKind::RequestTimeout, false)] {
-        let frontend = Frontend::start([error(first), error(ErrorKind::Unauthenticated)]).await;
+async fn a_denied_retry_has_an_unknown_outcome_only_if_an_earlier_attempt_may_have_happened() {
+    let lost = String::new();
+    for (earlier, is_unknown) in [
+        (vec![error(ErrorKind::OutcomeUnknown)], true),
+        (vec![error(ErrorKind::RequestTimeout)], false),
+        (vec![error(ErrorKind::OutcomeUnknown), error(ErrorKind::RequestTimeout)], true),
+        (vec![response(502, "", "from a proxy")], true),
+        (vec![lost], true),
+    ] {
+        let frontend = Frontend::start(earlier.clone()).await;
+        frontend.then([error(ErrorKind::Unauthenticated)]);
         let key = new_key();
         let error = frontend.client().create_order(&key, &buy()).await.unwrap_err();
         assert_eq!(error.kind(), Some(ErrorKind::Unauthenticated));
-        assert_eq!(matches!(error, Error::UnknownOutcome { .. }), is_unknown, "{error}");
-        let [first, retry] = &frontend.requests()[..] else { panic!("expected two attempts") };
-        assert_eq!(first.headers, retry.headers);
+        assert_eq!(matches!(error, Error::UnknownOutcome { .. }), is_unknown, "{earlier:?}: {error}");
+        let [first, retries @ ..] = &frontend.requests()[..] else { panic!("nothing was sent") };
+        assert_eq!(Vec::from_iter(retries.iter().map(|retry| &retry.headers)), vec![&first.headers; earlier.len()]);
         assert_eq!(first.headers["idempotency-key"], key.as_str());
         assert!(error.to_string().contains(&first.headers["x-request-id"]), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn a_conditional_trade_is_sent_with_its_key_and_its_etag() {
+    let frontend = Frontend::start([response(200, "", json!({"data": order(1)}))]).await;
+    let key = new_key();
+    frontend.client().create_order_if_unchanged(&key, &buy(), "\"7\"").await.unwrap();
+    let headers = &frontend.requests()[0].headers;
+    assert_eq!([&headers["idempotency-key"], &headers["if-match"]], [key.as_str(), "\"7\""]);
+}
+
+#[tokio::test]
+async fn a_clone_with_one_changed_setting_keeps_the_others() {
+    let frontend = Frontend::start([]).await;
+    let cluster = "c1".parse().unwrap();
+    for bazaar in [
+        frontend.client().of_cluster(Some(&cluster)).accept_stale().retry_for(Duration::ZERO),
+        frontend.client().retry_for(Duration::ZERO).accept_stale().of_cluster(Some(&cluster)),
+    ] {
+        bazaar.get_stocks().await.unwrap_err();
+        let [request] = &frontend.requests()[..] else { panic!("expected one attempt") };
+        assert_eq!([&request.line, &request.headers["x-cluster-id"]], ["GET /stocks?consistency=stale", "c1"]);
     }
 }
 
@@ -378,18 +409,21 @@ async fn a_list_whose_cursor_does_not_advance_fails() {
 }
 
 #[tokio::test]
-async fn an_invalid_item_of_a_feed_is_an_error_that_names_its_request() {
-    let frontend = Frontend::start([stream("id: 1\ndata: {}\n\n")]).await;
+async fn an_invalid_item_of_a_feed_is_an_error_that_names_its_request_and_is_not_skipped() {
+    let items = |first| stream(&format!("id: 1\ndata: {first}\n\nid: 2\ndata: {}\n\n", order(2)));
+    let frontend = Frontend::start([items(json!({})), items(order(1))]).await;
     let mut feed = frontend.client().stream_orders(Start::Beginning, None).await.unwrap();
     let Err(Error::Failed(last)) = feed.next().await else { panic!("the item was accepted") };
     assert_eq!(last.url, format!("{}/orders/stream?after=0", frontend.url));
     assert_eq!(last.request_id, frontend.requests()[0].headers["x-request-id"]);
     assert!(last.failure.to_string().starts_with("status 200: invalid stream: missing field"), "{last}");
+    assert_eq!(feed.next().await.unwrap().number, 1);
+    assert_eq!(frontend.lines(), ["GET /orders/stream?after=0"]);
 }
 
 #[tokio::test]
 async fn a_feed_resumes_at_its_cursor_with_a_short_wait_after_each_item() {
-    let item = |number| stream(&format!("event: later\ndata: x\n\nid: {number}\ndata: {}\n\n", order(number)));
+    let item = |number| stream(&format!("event: later\ndata: x\n\nid: {number}@c1\ndata: {}\n\n", order(number)));
     let broken = Frontend::start([]).await;
     let frontend = Frontend::start([ok(), item(1), ok(), item(2), ok(), item(3)]).await;
     let mut feed = client_of(&[&broken, &frontend]).stream_orders(Start::Beginning, None).await.unwrap();
@@ -401,8 +435,8 @@ async fn a_feed_resumes_at_its_cursor_with_a_short_wait_after_each_item() {
     }
     assert_eq!(Vec::from_iter(reports.try_iter()), [(1, 100), (2, 100)]);
     assert!(start.elapsed() >= Duration::from_millis(200), "it waits as long as it reports");
-    let expected = (0..3).flat_map(|after| [PROBE.to_owned(), format!("GET /orders/stream?after={after}")]);
-    assert_eq!(frontend.lines(), Vec::from_iter(expected));
+    let expected = ["0", "1%40c1", "2%40c1"].map(|after| [PROBE.into(), format!("GET /orders/stream?after={after}")]);
+    assert_eq!(frontend.lines(), expected.concat());
 }
 
 #[tokio::test]
