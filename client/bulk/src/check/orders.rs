@@ -193,6 +193,8 @@ mod tests {
         let twice = [back(1, "a", 7), back(2, "a", 8), back(3, "a", 7), back(4, "a", 8)];
         assert_eq!(details(&twice)[1], "order 3 reuses the key of order 1");
         assert_eq!(details(&[back(1, "a", 7), back(2, "b", 8), back(3, "b", 7)])[1], "2 keys");
+        let apart = [back(1, "a", 7), order(2, Side::Buy, 3), back(3, "a", 8)];
+        assert_eq!(details(&apart)[1], "order 3 reuses the key of order 1");
     }
 
     #[test]

@@ -323,6 +323,8 @@ mod tests {
         assert!(failed(&copies, &events()).is_empty());
         assert_eq!(failed(&copies, &events()[..3]), [REBUILT]);
         assert_eq!(failed(&shown, &events()), ["replicas, catalog, frontend agree on stocks"]);
+        let wrong = InventoryStock { removed: true, trade_volume: 13, ..stock() };
+        assert!(rebuilt(&[wrong], &events()).ends_with("the volume of all orders is 14, but trade_volume is 13"));
     }
 
     #[test]
@@ -369,6 +371,32 @@ mod tests {
         let mut replica = copies(&stock());
         replica.replicas[1].1 = Ok(Inventory::default());
         assert!(agreement(&replica.replicas, &replica).details.contains("replica 2 has none"));
+    }
+
+    #[test]
+    fn a_copy_of_the_same_version_must_agree_in_every_value() {
+        let right = stock().view();
+        for wrong in [
+            StockView { price: Cents::new(2).unwrap(), ..right },
+            StockView { quantity: 93, ..right },
+            StockView { on_hand: 93, ..right },
+            StockView { held: 1, ..right },
+            StockView { trade_volume: 13, ..right },
+            StockView { open: false, ..right },
+            StockView { sellers: bazaar_shop::Sellers::Nobody, ..right },
+            StockView { max_per_account: Some(1), ..right },
+            StockView { max_quantity: Some(100), ..right },
+        ] {
+            let copies = StockCopies { catalog: Ok(vec![wrong]), ..copies(&stock()) };
+            assert_eq!(failed(&copies, &events()), ["replicas, catalog, frontend agree on stocks"], "{copies:?}");
+        }
+    }
+
+    #[test]
+    fn a_catalog_that_cannot_be_read_fails_the_comparison() {
+        let copies = StockCopies { catalog: Err("timeout".into()), ..copies(&stock()) };
+        let row = agreement(&copies.replicas, &copies);
+        assert_eq!((row.passed, row.details.as_str()), (false, "cannot read the stocks of the catalog: timeout"));
     }
 
     #[test]

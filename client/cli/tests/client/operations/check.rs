@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use axum::{Router, routing::get};
 use bazaar_protocol::ErrorKind;
 use futures::future::join_all;
 use serde_json::{Value, json};
@@ -175,6 +176,21 @@ async fn each_frontend_of_a_setup_is_checked() {
     assert!(matches!(&failed[..], [only] if only.starts_with(&down)), "{failed:?}");
     assert_eq!(cluster.frontend.requests("GET /stocks").len(), 1);
     assert_eq!(failures(&cluster, "check --allow-unreachable").await, [""; 0]);
+}
+
+#[tokio::test]
+async fn a_wrong_stock_is_found_on_a_frontend_that_is_not_the_first() {
+    let cluster = Scripted::start().await;
+    let first = cluster.fake.overriding(Router::new().route("/livez", get(async || "ok"))).await;
+    fs::write(cluster.path("listen.environment"), "").unwrap();
+    cluster.edit_config(&cluster.frontend.address(), &first.address.to_string());
+    cluster.frontend.reply("GET /livez", [Ok(json!({}))]);
+    let mut stocks = json!(Vec::from_iter(cluster.fake.state().stocks.values()));
+    stocks[0]["quantity"] = 7.into();
+    cluster.frontend.reply("GET /stocks", [Ok(stocks)]);
+    let failed = failures(&cluster, "check").await;
+    let wrong = format!("the frontend http://{} has 7 at version 1", cluster.frontend.address());
+    assert!(matches!(&failed[..], [only] if only.ends_with(&wrong)), "{failed:?}");
 }
 
 #[tokio::test]
