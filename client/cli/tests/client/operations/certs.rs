@@ -1,6 +1,6 @@
 //! `bazaar certs` on a directory of files.
 
-use std::{fs, io::Write as _, process::Command, thread};
+use std::{fs, io::Write as _, os::unix::fs::MetadataExt as _, process::Command, thread};
 
 use bazaar_runtime::security::tls::hosts::names_of;
 use rcgen::{CertificateParams, KeyPair, date_time_ymd};
@@ -30,6 +30,11 @@ async fn each_rotation_step_needs_the_one_before_and_can_be_repeated() {
         ended(&cluster.run(&format!("certs {line}")).await, code, message);
         assert_eq!(read("ca.pem").matches("BEGIN CERTIFICATE").count(), authorities, "{line}");
         assert_eq!(read("replica-1.key") != key, has_new_keys, "{line}");
+        for path in fs::read_dir(cluster.path("certs")).unwrap().map(|entry| entry.unwrap().path()) {
+            if fs::read_to_string(&path).unwrap().contains("PRIVATE KEY") {
+                assert_eq!(path.metadata().unwrap().mode() & 0o777, 0o600, "{line}: {}", path.display());
+            }
+        }
     }
     assert_ne!(read("ca.pem").trim(), first_ca.trim());
 }

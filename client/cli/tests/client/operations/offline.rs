@@ -131,6 +131,15 @@ fn a_piped_recovery_reports_on_stderr_and_blames_tmpdir_only_for_its_own_file() 
 }
 
 #[test]
+fn a_piped_recovery_fails_if_its_backup_is_incomplete() {
+    let bytes = archive(manifest(), b"orders");
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, &bytes[..bytes.len() - 1]).unwrap();
+    let script = format!("cp '{}' \"$3\" && echo '{}'", file.path().display(), complete_recovery());
+    ended(&run_script("recover", &script, "recover one --to -", "."), 1, "error: truncated: ");
+}
+
+#[test]
 fn a_job_gets_the_arguments_of_the_command() {
     for (job, line, arguments) in [
         ("recover", "recover one two --to backup", "error: -- backup one two\n"),

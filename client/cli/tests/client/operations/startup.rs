@@ -76,6 +76,19 @@ async fn init_asks_again_before_it_trusts_what_the_replicas_know_of_an_earlier_c
 }
 
 #[tokio::test]
+async fn the_time_to_hear_of_an_earlier_cluster_begins_when_the_last_replica_responds() {
+    let cluster = with_empty_replicas().await;
+    for id in 1..=3 {
+        // The pauses between these attempts add up to more than that time.
+        let early = vec![if id == 2 { Err(ErrorKind::Internal) } else { Ok(empty(id)) }; 85];
+        let replies = early.into_iter().chain([Ok(empty(id)), Err(ErrorKind::Forbidden)]);
+        cluster.replica(id).reply("GET /admin/bootstrap", replies);
+    }
+    ended(&cluster.run("init --unattended --wait-s 3600").await, 5, "cannot access the replicas");
+    cluster.assert_unchanged();
+}
+
+#[tokio::test]
 async fn without_the_catalog_only_an_attended_init_creates_a_cluster() {
     let init = async |line| {
         let cluster = with_empty_replicas().await;

@@ -19,6 +19,7 @@ use crate::support::{ended, in_time};
 
 /// More than the command reads ahead, and than a pipe holds.
 const LARGE_BYTES: usize = 1_000_000;
+const OVERTAKEN: &str = "the cluster has a quorum, or more orders than were recovered, so nothing was restored";
 
 /// Writes a backup, and makes the processes follow a restore of it, each a little late. Returns their steps.
 fn prepare(cluster: &Scripted, bytes: Vec<u8>) -> Arc<Mutex<Vec<String>>> {
@@ -135,7 +136,6 @@ async fn a_switch_with_an_unknown_outcome_is_repeated_with_the_same_plan() {
 
 #[tokio::test]
 async fn only_a_recovery_straight_from_a_pipe_must_not_replace_its_working_cluster() {
-    const OVERTAKEN: &str = "the cluster has a quorum, or more orders than were recovered, so nothing was restored";
     const NO_CONSENT: &str = "the replicas have data; to agree";
     let cluster = Scripted::start().await;
     let without_quorum = |orders| json!({"voters": [], "orders": orders});
@@ -164,6 +164,31 @@ async fn only_a_recovery_straight_from_a_pipe_must_not_replace_its_working_clust
 }
 
 #[tokio::test]
+async fn a_piped_recovery_switches_no_replica_if_the_quorum_returns_during_the_upload() {
+    let cluster = Scripted::start().await;
+    let manifest = Manifest { cluster_id: CLUSTER.parse().unwrap(), is_piped_recovery: true, ..manifest() };
+    let bytes = archive(manifest, b"orders");
+    let upload = json!({"upload": {"backup": save(&cluster, &bytes), "incarnation": 8}});
+    for replica in &cluster.replicas {
+        replica.amend("GET /health", json!({"voters": []}));
+        replica.reply(&format!("POST {UPLOAD_PATH}"), [Ok(json!({}))]);
+        replica.reply(&format!("POST {RESTORE_PATH}"), [Err(ErrorKind::Forbidden)]);
+        let (own, upload) = (replica.clone(), upload.clone());
+        replica.on(&format!("POST {UPLOAD_PATH}"), move |_| {
+            own.amend("GET /admin/restore", upload.clone());
+            own.amend("GET /health", json!({"voters": ([1, 2, 3].map(|id| json!({"id": id, "service": ""})))}));
+        });
+    }
+    let mut command = cluster.command(&format!("restore - --discard-orders {CLUSTER}"));
+    let mut child = command.stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    in_time(child.stdin.take().unwrap().write_all(&bytes)).await.unwrap();
+    ended(&in_time(child.wait_with_output()).await.unwrap(), 5, OVERTAKEN);
+    for replica in &cluster.replicas {
+        assert_eq!([UPLOAD_PATH, RESTORE_PATH].map(|path| replica.posted(path).len()), [1, 0]);
+    }
+}
+
+#[tokio::test]
 async fn a_rerun_names_the_replicas_that_are_left_out_and_marks_no_stale_directory_as_the_newest() {
     let cluster = Scripted::start().await;
     let backup = save(&cluster, &archive(manifest(), b"orders"));
@@ -189,7 +214,10 @@ async fn a_rerun_names_the_replicas_that_are_left_out_and_marks_no_stale_directo
     }
     cluster.replica(3).amend("GET /health", json!({"orders": 70}));
     let output = cluster.run("restore backup").await;
-    let end = "replica 2: old-2 (newest)
+    // Two are a majority of the replicas that respond, but not of the members.
+    let end = "of cluster main; its other replicas may have had more:
+        replica 1: old-1
+        replica 2: old-2 (newest)
         replica 3 missed the restore; replace it with: bazaar members replace 3 --discard-orders abandoned
         replica 4 is down or empty; 'bazaar status' says how to bring it back";
     assert!(cluster.plain(&output.stdout).contains(&unpadded(end)), "{output:?}");

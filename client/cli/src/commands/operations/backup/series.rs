@@ -107,11 +107,24 @@ mod tests {
     async fn the_new_backup_the_newest_others_and_foreign_files_stay() {
         let directory = tempfile::tempdir().unwrap();
         let names = [1, 9, 10, 100_000].map(|unix_s| name_at(OffsetDateTime::from_unix_timestamp(unix_s).unwrap()));
-        let names = names.iter().map(String::as_str).chain(["orders-1.backup"]);
+        let set_aside = [format!("{}.keep", names[1]), format!("keep-{}", names[1])];
+        let names = names.iter().chain(&set_aside).map(String::as_str).chain(["orders-1.backup"]);
         let files: Vec<PathBuf> = names.map(|name| directory.path().join(name)).collect();
         files.iter().for_each(|file| fs::write(file, "").unwrap());
         let keep = NonZeroUsize::new(3).unwrap();
         prune(directory.path(), &files[0], keep, async |_| true, async |_| Ok(())).await.unwrap();
-        assert_eq!(files.iter().map(|file| file.exists()).collect::<Vec<_>>(), [true, false, true, true, true]);
+        assert_eq!(Vec::from_iter(files.iter().filter(|file| !file.exists())), [&files[1]]);
+    }
+
+    #[tokio::test]
+    async fn a_backup_that_is_not_superseded_takes_the_place_of_no_other() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = |unix_s| directory.path().join(name_at(OffsetDateTime::from_unix_timestamp(unix_s).unwrap()));
+        let files = [1, 2, 3, 4, 5, 6].map(path);
+        files.iter().for_each(|file| fs::write(file, "").unwrap());
+        let keep = NonZeroUsize::new(3).unwrap();
+        let supersedes = async |old: &Path| old != files[3] && old != files[4];
+        prune(directory.path(), &files[5], keep, supersedes, async |_| Ok(())).await.unwrap();
+        assert_eq!(files.map(|file| file.exists()), [false, true, true, true, true, true]);
     }
 }

@@ -219,6 +219,34 @@ fn each_change_adds_a_revision_even_if_it_restores_earlier_contents() {
 }
 
 #[test]
+fn a_change_of_any_setting_or_of_the_trusted_cas_adds_a_revision() {
+    let dir = TempDir::new().unwrap();
+    let revisions = |arguments| {
+        run_in(&dir, arguments).unwrap();
+        read(&dir, "host-1/revisions").lines().count()
+    };
+    assert_eq!(["a", "--rotate trust", "--rotate sign", "--rotate retire"].map(revisions), [1, 2, 2, 3]);
+    for (file, expected) in [(CONFIG, 4), (OPERATOR_FILE, 5)] {
+        edit(&dir, file, "# ", "# Edited. ");
+        assert_eq!(revisions(""), expected, "{file}");
+    }
+}
+
+#[test]
+fn a_rotation_leaves_no_old_private_key_in_use() {
+    let dir = TempDir::new().unwrap();
+    run_in(&dir, "a").unwrap();
+    let before = secrets(&dir);
+    run_in(&dir, "--rotate trust").unwrap();
+    run_in(&dir, "--rotate sign").unwrap();
+    let mut kept = secrets(&dir);
+    assert!(kept.keys().eq(before.keys()));
+    kept.retain(|_, text| before.values().any(|old| old == text));
+    // This file has the operator's token, and no key.
+    assert_eq!(Vec::from_iter(kept.into_keys()), [dir.path().join(OPERATOR).join(OPERATOR_FILE)]);
+}
+
+#[test]
 fn only_the_stocks_may_be_larger_than_a_file_of_settings() {
     let dir = TempDir::new().unwrap();
     run_in(&dir, "a").unwrap();

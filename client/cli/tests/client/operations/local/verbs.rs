@@ -1,6 +1,6 @@
 //! The subcommands of `bazaar cluster` that act on running processes.
 
-use std::{fs, os::fd::AsFd, process::Stdio, time::SystemTime};
+use std::{fs, os::fd::AsFd, process::Stdio, sync::mpsc, time::SystemTime};
 
 use bazaar_cli::api::election::now;
 use bazaar_protocol::{
@@ -219,6 +219,23 @@ async fn only_a_member_is_replaced_and_it_needs_no_data_directory() {
     ended(&output, 5, "membership_conflict");
     assert_eq!(changes(&local), ["check_stop", "add"]);
     assert!(!local.alive()[1] && !text(&output.stderr).contains("moved the old data"), "{output:?}");
+}
+
+/// Otherwise two commands could each count on the replica that the other one empties.
+#[tokio::test]
+#[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "reads the environment of a shell")]
+async fn a_replacement_keeps_other_commands_out_while_it_asks_whether_its_replica_may_stop() {
+    let local = Local::with(&ALL).await;
+    let leader = local.scripted.replica(1);
+    leader.reply("POST /admin/members", [Err(ErrorKind::MembershipConflict)]);
+    let lock = fs::File::open(local.data.join("run/lock")).unwrap();
+    let (report, is_locked) = mpsc::channel();
+    leader.on("POST /admin/members", move |_| {
+        report.send(matches!(lock.try_lock_shared(), Err(fs::TryLockError::WouldBlock))).unwrap();
+    });
+    ended(&local.run("cluster replace 2").await, 5, "membership_conflict");
+    assert_eq!(changes(&local), ["check_stop"]);
+    assert_eq!(is_locked.try_recv(), Ok(true));
 }
 
 #[tokio::test]

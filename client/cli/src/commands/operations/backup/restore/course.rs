@@ -306,6 +306,13 @@ mod tests {
                 Err(Refusal::OldVotersRemain(vec![4, 5])),
             ),
             ("a silent quorum", vec![alone, empty(3)], "b", "old", Err(Refusal::OldVotersRemain(vec![1]))),
+            (
+                "a voter that only some replicas know",
+                vec![of_five(1), Seen { voters: vec![2, 3], ..old(2) }, old(3)],
+                "b",
+                "old",
+                Err(Refusal::OldVotersRemain(vec![4, 5])),
+            ),
             ("a spare replica", vec![without_3(1), without_3(2), empty(3)], "b", "old", fresh(&[2, 1, 3])),
             ("one has switched", vec![one.clone(), two.clone(), switched(3)], "b", "old", resume(&[2, 1])),
             ("a rerun without the flag", vec![one.clone(), two.clone(), switched(3)], "b", "", needs(&["old"])),
