@@ -36,6 +36,7 @@ async fn a_basket_command_sends_only_what_the_user_has_given() {
         ("new buy lamp 3 sell mug 2", "", json!({"lines": two})),
         ("change 5 --hold-seconds 60", "/5/change", json!({"hold_seconds": 60})),
         ("change 5 buy lamp 3", "/5/change", json!({"lines": lines})),
+        ("change 5 buy lamp 3 --hold-seconds 60", "/5/change", json!({"lines": lines, "hold_seconds": 60})),
         ("change 5 --file -", "/5/change", json!({"lines": lines})),
         ("confirm 5 --version 2", "/5/confirm", json!({"version": 2})),
     ] {
@@ -60,12 +61,14 @@ async fn a_return_restocks_everything_unless_the_user_says_otherwise() {
     let of_order = "order 8: returned 3 lamp from order 7 at 2.50, not restocked, account ann, key k";
     for (line, body, printed) in [
         ("basket return 5", json!({}), of_basket.to_owned()),
+        ("basket return 5 --no-restock", json!({"restock": false}), of_basket.to_owned()),
         (
             "basket return 5 0:2 --no-restock --key again",
             json!({"lines": [{"index": 0, "quantity": 2}], "restock": false}),
             format!("{of_basket} (duplicate key; nothing changed)"),
         ),
         ("return 7", json!({}), of_order.to_owned()),
+        ("return 7 --no-restock", json!({"restock": false}), of_order.to_owned()),
         ("return 7 3 --no-restock", json!({"quantity": 3, "restock": false}), of_order.to_owned()),
     ] {
         assert_eq!(server.printed(line).await, printed + "\n");
@@ -220,4 +223,13 @@ async fn the_filters_and_the_limit_of_holds_reach_the_frontend() {
         assert_eq!(server.printed(&format!("basket holds {flags}")).await, "no open holds\n");
         assert_eq!(server.requests("")[0].line, format!("GET /baskets?{query}"));
     }
+}
+
+#[tokio::test]
+async fn cancelling_holds_keeps_all_filters() {
+    let server = Canned::start().await;
+    server.data("GET /baskets", json!([]));
+    server.printed("basket holds --account ann --made-by web --after 4 --cancel").await;
+    let list = server.requests("").remove(0).line;
+    assert!(list.starts_with("GET /baskets?account=ann&token=web&") && list.ends_with("&after=4"), "{list}");
 }

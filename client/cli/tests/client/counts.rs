@@ -109,6 +109,23 @@ async fn a_dated_count_names_the_state_that_the_stock_had_then() {
 }
 
 #[tokio::test]
+async fn a_dated_count_allows_for_the_orders_of_baskets_and_for_all_pages_of_events() {
+    let server = Canned::start().await;
+    server.data("GET /stocks/lamp", traded("lamp"));
+    server.data("POST /admin/stocks", receipt("lamp", 0));
+    let mut in_basket = with(bought("lamp", 5), json!({"basket": 2}));
+    in_basket["order"]["basket"] = 2.into();
+    let pages = [
+        json!({"data": [bought("lamp", 4)], "next_after": 1}),
+        json!({"data": [], "next_after": 2}),
+        json!({"data": [in_basket]}),
+    ];
+    server.bodies("GET /events", pages);
+    server.printed(&format!("stocks set lamp --on-hand 8 --token t --counted-at {TIME}")).await;
+    assert_eq!(server.change().body["since"], json!({"version": 3, "on_hand": 16}));
+}
+
+#[tokio::test]
 async fn an_undated_count_that_could_undo_a_sale_says_which_flag_it_lacks() {
     let server = Canned::start().await;
     let url = server.fake.url();

@@ -165,6 +165,16 @@ async fn a_list_that_fails_prints_all_that_it_has_read_and_nothing_else() {
 }
 
 #[tokio::test]
+async fn a_list_is_read_only_from_the_cluster_of_its_cursor() {
+    let server = Canned::start().await;
+    for (line, route) in [("orders", "GET /orders"), ("orders --events", "GET /events")] {
+        server.refuse(route, ErrorKind::WrongCluster);
+        ended(&server.run(&format!("{line} --after 5@old")).await, 5, "wrong_cluster");
+        assert_eq!(server.requests(route)[0].cluster.as_deref(), Some("old"), "{line}");
+    }
+}
+
+#[tokio::test]
 async fn a_variable_gives_way_only_to_a_typed_flag_that_conflicts_with_it() {
     let server = Canned::start().await;
     server.data("GET /events", json!([]));

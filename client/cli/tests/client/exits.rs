@@ -3,10 +3,10 @@
 use std::{fs::File, process::Stdio};
 
 use bazaar_protocol::ErrorKind;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::{
-    canned::Canned,
+    canned::{Canned, order},
     fake::Fake,
     support::{bazaar, closed_port, cluster_of_one, command, ended, in_time, text, write_config},
 };
@@ -143,7 +143,7 @@ async fn status_fails_if_no_replica_lets_it_in_although_the_frontend_trades() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let service = listener.local_addr().unwrap();
     let routes = axum::Router::new().fallback(async || {
-        let error = serde_json::json!({"error": {"code": 403, "message": "not an operator", "kind": "forbidden"}});
+        let error = json!({"error": {"code": 403, "message": "not an operator", "kind": "forbidden"}});
         (axum::http::StatusCode::FORBIDDEN, axum::Json(error))
     });
     tokio::spawn(axum::serve(listener, routes).into_future());
@@ -333,20 +333,33 @@ async fn a_full_disk_is_an_error_but_a_closed_pipe_is_not() {
 async fn a_retry_that_cannot_connect_names_its_key_for_the_shell() {
     let fake = Fake::start().await;
     let (_socket, address) = closed_port().await;
-    let args = ["trade", "buy", "BoarCo", "1", "--key=-it's", "--url", &format!("http://{address}")];
-    let output = bazaar(&fake, &args).await;
-    ended(&output, 4, r#"--key="-it's""#);
-    ended(&output, 4, &format!("error: outcome unknown (cannot connect to http://{address}; "));
+    let url = format!("http://{address}");
+    for line in ["trade buy BoarCo 1", "return 1", "basket new buy BoarCo 1"] {
+        let output = bazaar(&fake, &Vec::from_iter(line.split(' ').chain(["--key=-it's", "--url", &url]))).await;
+        ended(&output, 4, r#"--key="-it's""#);
+        ended(&output, 4, &format!("error: outcome unknown (cannot connect to {url}; "));
+    }
 }
 
 #[tokio::test]
 #[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "needs /dev/full")]
-async fn a_trade_whose_result_cannot_be_written_names_its_key() {
-    let fake = Fake::start().await;
-    let full = File::options().write(true).open("/dev/full").unwrap();
-    let child = command(&fake, &["trade", "buy", "BoarCo", "1"]).stdout(full).stderr(Stdio::piped()).spawn().unwrap();
-    let stderr = text(&in_time(child.wait_with_output()).await.unwrap().stderr);
-    assert!(stderr.contains(&fake.state().keys[0]), "{stderr}");
+async fn a_change_whose_result_cannot_be_written_says_that_it_succeeded_and_names_its_key() {
+    let server = Canned::start().await;
+    let receipt = json!({"name": "lamp", "stock_version": 6, "shortfall": 0});
+    for (line, path, data) in [
+        ("buy lamp 3", "/orders", order(7, json!({}))),
+        ("return 7", "/orders/7/returns", order(8, json!({"type": "sell", "returns": 7}))),
+        ("basket return 5", "/baskets/5/returns", json!({"orders": [8], "total": -7.5})),
+        ("stocks restock lamp 4 --token t", "/admin/stocks", receipt),
+    ] {
+        server.data(&format!("POST {path}"), data);
+        let full = File::options().write(true).open("/dev/full").unwrap();
+        let child = server.command(line).stdout(full).stderr(Stdio::piped()).spawn().unwrap();
+        let output = in_time(child.wait_with_output()).await.unwrap();
+        let key = server.change().key.unwrap();
+        let message = format!("succeeded, but its result was not written; retry safely with --key {key}");
+        assert!(output.status.code() == Some(1) && text(&output.stderr).contains(&message), "{line}: {output:?}");
+    }
 }
 
 #[tokio::test]

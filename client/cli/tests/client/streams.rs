@@ -3,8 +3,10 @@
 use std::{
     os::unix::process::ExitStatusExt,
     process::{Output, Stdio},
+    sync::Arc,
 };
 
+use axum::{Router, http::HeaderMap, routing::post};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tokio::{
@@ -196,9 +198,22 @@ async fn a_change_that_is_interrupted_names_its_key() {
     let directory = tempfile::tempdir().unwrap();
     let config = cluster_of_one(&fake, directory.path()).await;
     fake.state().is_silent = true;
+    let state = Arc::clone(&fake.state);
+    let silent = post(async move |headers: HeaderMap| {
+        state.lock().keys.push(headers["idempotency-key"].to_str().unwrap().to_owned());
+        std::future::pending::<()>().await;
+    });
+    let fake =
+        fake.overriding(Router::new().route("/baskets", silent.clone()).route("/orders/1/returns", silent)).await;
     // Not SIGHUP: the command would ignore it if the tests run under nohup.
     for signal in [Signal::INT, Signal::TERM] {
-        for words in ["trade buy BoarCo 1", "trade buy BoarCo 1 -n 5", "stocks add NewCo --price 1 --quantity 1"] {
+        for words in [
+            "trade buy BoarCo 1",
+            "trade buy BoarCo 1 -n 5",
+            "stocks add NewCo --price 1 --quantity 1",
+            "basket new buy BoarCo 1",
+            "return 1",
+        ] {
             let args: Vec<&str> = words.split(' ').chain(["--config", &config, "--output", "json"]).collect();
             let running = Running::start(&fake, &args);
             until(|| !fake.state().keys.is_empty()).await;

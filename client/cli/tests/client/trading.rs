@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use tokio::{io::AsyncReadExt, net::TcpListener};
 
 use crate::{
-    canned::{Canned, TIME, order, stock},
+    canned::{Canned, TIME, order, refusal, stock},
     fake::{Fake, error},
     support::{bazaar, closed_port, command, ended, in_time, text, write_config},
 };
@@ -38,6 +38,18 @@ async fn repeated_trades_stop_at_the_first_rejection_and_say_how_many_happened()
     let fake = Fake::start().await;
     ended(&run(&fake, "buy BoarCo 400 --repeat 5").await, 5, "after 2 accepted trades: insufficient_quantity");
     assert_eq!(fake.state().keys.len(), 3);
+}
+
+#[tokio::test]
+async fn repeated_trades_stop_at_an_unknown_outcome_and_name_the_key_of_that_trade() {
+    let server = Canned::start().await;
+    let mut unknown = refusal(ErrorKind::OutcomeUnknown);
+    unknown["error"]["outcome"] = "unknown".into();
+    server.bodies("POST /orders", [json!({"data": order(7, json!({}))}), unknown]);
+    let output = server.run("buy lamp 3 --repeat 3 --output json").await;
+    ended(&output, 4, "after 1 accepted trade");
+    let [_, second] = server.requests("POST").try_into().unwrap();
+    assert_eq!(serde_json::from_slice::<Value>(&output.stderr).unwrap()["error"]["key"], second.key.unwrap());
 }
 
 #[tokio::test]

@@ -143,3 +143,17 @@ impl Change {
         error
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_write_that_times_out_has_an_unknown_outcome_and_names_its_key() {
+        let change = Change::new(None);
+        let error = change.failed(&Failure::Timeout, "try again");
+        let message = format!("outcome unknown: {}; retry safely with --key {}", Failure::Timeout, change.key);
+        assert_eq!((error.to_string(), error.key.as_ref()), (message, Some(&change.key)));
+        assert_eq!(Exit::of(&error.into()), Exit::Unknown);
+    }
+}
