@@ -1,7 +1,15 @@
-//! A disk whose reads fail or hang never leaves the cluster worse off than doing nothing. `tests/e2e/disks` has more.
+//! A disk that fails or hangs never leaves the cluster worse off than doing nothing. `tests/e2e/disks` has more.
+
+use std::{fs, process::Command};
 
 use anyhow::{Result, ensure};
-use bazaar_harness::{Cluster, cluster::REPLICAS, faults::shim::Reads};
+use bazaar_harness::{
+    Cluster,
+    cluster::REPLICAS,
+    command::run,
+    faults::shim::{Reads, Shim},
+    process::binary,
+};
 
 #[tokio::test]
 #[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "needs Linux with glibc")]
@@ -36,4 +44,34 @@ async fn a_leader_whose_scan_hangs_is_replaced_and_the_status_names_its_disk() -
     cluster.wait_status(&format!("replica {leader}'s disk is not completing reads")).await?;
     cluster.set_reads(&[leader], Reads::Work)?;
     cluster.wait_healthy_without_repair().await
+}
+
+#[tokio::test]
+#[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "needs Linux with glibc")]
+async fn a_command_succeeds_only_if_its_backup_or_its_keys_have_reached_the_disk() -> Result<()> {
+    const NAME: &str = "bazaar";
+    let cluster = Cluster::start().await?;
+    let shim = Shim::install(cluster.directory())?;
+    let directory = cluster.directory().join("operator");
+    fs::create_dir(&directory)?;
+    let ends = |line: &str, code, reason: &str| {
+        let mut command = Command::new("env");
+        command.args(shim.variables(NAME, &directory)?).current_dir(&directory);
+        command.args(["sh", "-c", &format!("exec \"$0\" --config \"$1\" --url \"$2\" {line}")]);
+        command.arg(binary("bazaar")).arg(cluster.config()).arg(cluster.url());
+        let finished = run(command)?;
+        ensure!(finished.status.code() == Some(code) && finished.err.contains(reason), "{line}: {finished:?}");
+        Ok(())
+    };
+    ends("backup saved", 0, "")?;
+    ensure!(shim.is_durable(NAME, &directory.join("saved"))?, "a power failure would take the backup");
+
+    ends("certs init", 0, "")?;
+    let read_key = || fs::read(directory.join("certs/frontend.key"));
+    let key = read_key()?;
+    shim.fail_syncs(NAME, true)?;
+    ends("backup - >streamed", 1, "cannot sync stdout")?;
+    ends("certs renew", 1, ".new: Input/output error")?;
+    ensure!(read_key()? == key, "a key was replaced by one that is not on the disk");
+    Ok(())
 }

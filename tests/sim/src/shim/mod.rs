@@ -153,6 +153,11 @@ impl Shim {
         Ok(lost)
     }
 
+    /// Whether a power failure would leave a file of this process whole and under its name.
+    pub fn is_durable(&self, process: impl Display + Copy, file: &Path) -> Result<bool> {
+        power::is_durable(&self.sync_records(process)?, file)
+    }
+
     /// Marks everything in `data` as synced.
     pub(crate) fn sync_all(&self, process: impl Display + Copy, data: &Path) -> Result<()> {
         Ok(fs::write(self.controls(process).join("synced"), power::records_of(data)?)?)

@@ -100,6 +100,17 @@ pub(super) fn cut(records: &str, data: &Path, with_names: bool, rng: &mut StdRng
     Ok(lost)
 }
 
+/// Whether the whole content of a file and its name in its directory have been synced.
+pub(super) fn is_durable(records: &str, path: &Path) -> Result<bool> {
+    let Synced { files, directories } = Synced::parse(records)?;
+    let (directory, name) = path.parent().zip(path.file_name()).context("expected the path of a file")?;
+    let metadata = path.metadata()?;
+    let file = identity(&metadata);
+    let names = directories.get(&identity(&directory.metadata()?));
+    let is_named = names.is_some_and(|names| names.get(&*name.to_string_lossy()) == Some(&file));
+    Ok(is_named && files.get(&file).is_some_and(|synced| synced.length == metadata.len()))
+}
+
 /// Whether this is a write-ahead file of the Raft log.
 pub fn is_write_ahead(path: &Path) -> bool {
     path.extension().is_some_and(|extension| extension == "log") && path.parent().is_some_and(|it| it.ends_with("raft"))
