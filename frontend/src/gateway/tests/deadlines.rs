@@ -61,11 +61,49 @@ fn a_refusal_for_full_disks_is_certain_only_if_no_earlier_call_may_have_been_exe
         let mut harness = Harness::with_leader();
         let id = harness.trade("a");
         harness.call_fails(earlier);
+        let fresh = harness.trade("b");
         harness.finds_leader(2, 6);
         let (call, ..) = harness.calls.remove(0);
-        harness.step(GatewayEvent::Operations(Input::CallDone { call, result: Ok(vec![Decision::NoSpace]) }));
+        harness.step(GatewayEvent::Operations(Input::CallDone { call, result: Ok(vec![Decision::NoSpace; 2]) }));
+        for (id, outcome) in [(id, outcome), (fresh, CommitStatus::NotApplied)] {
+            let error = harness.error_of(id);
+            assert_eq!((error.kind, error.outcome), (ErrorKind::NoSpace, Some(outcome)));
+        }
+    }
+}
+
+#[test]
+fn a_call_that_is_given_up_for_a_new_term_may_have_been_executed_whichever_replica_leads_it() {
+    for replica in [2, 3] {
+        let mut harness = Harness::with_leader();
+        let id = harness.trade("a");
+        harness.calls.clear();
+        harness.finds_leader(replica, 6);
+        harness.call_fails(CallError::Refused);
+        harness.loses_quorum();
+        harness.run_to(TRADE_DEADLINE_MS);
         let error = harness.error_of(id);
-        assert_eq!((error.kind, error.outcome), (ErrorKind::NoSpace, Some(outcome)));
+        assert_eq!((error.kind, error.outcome), (ErrorKind::OutcomeUnknown, Some(CommitStatus::Unknown)), "{replica}");
+    }
+}
+
+#[test]
+fn a_trade_that_has_failed_at_its_deadline_is_not_retried_with_the_rest_of_its_call() {
+    for call_fails in [true, false] {
+        let mut harness = Harness::new();
+        let early = harness.trade("early");
+        harness.run_to(1_000);
+        let late = harness.trade("late");
+        harness.finds_leader(3, 5);
+        harness.run_to(TRADE_DEADLINE_MS);
+        if call_fails {
+            harness.call_fails(CallError::Timeout);
+        }
+        harness.calls.clear();
+        harness.finds_leader(2, 6);
+        assert_eq!(harness.keys(0), ["late"]);
+        harness.call_succeeds();
+        assert_eq!(Vec::from_iter(harness.responses.iter().map(|(id, _)| *id)), [early, late]);
     }
 }
 
