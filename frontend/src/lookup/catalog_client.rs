@@ -219,6 +219,8 @@ fn unavailable(reason: &dyn std::fmt::Display) -> ApiError {
 
 #[cfg(test)]
 mod tests {
+    use bazaar_protocol::internal::Serving;
+    use bazaar_shop::{Cents, Stock};
     use futures::FutureExt;
 
     use super::*;
@@ -253,6 +255,28 @@ mod tests {
             let lookup = client.stock(Fetch { name: "A".parse().unwrap(), for_cache: false }, consistency);
             assert!(lookup.now_or_never().is_none());
             assert_eq!(queue.try_recv().unwrap().consistency, consistency);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_value_is_refused_or_marked_as_stale_for_every_reason_that_the_catalog_is_not_serving() {
+        let stock = Stock::new("A".parse().unwrap(), Cents::new(100).unwrap(), 5);
+        for serving in [Serving::Yes, Serving::Silent, Serving::NoLease, Serving::Behind] {
+            for (fallback, expected) in [
+                (ReadConsistency::Strong, serving.check().map(|()| false)),
+                (ReadConsistency::StaleOk, Ok(serving != Serving::Yes)),
+            ] {
+                let address = bazaar_protocol::config::CatalogConfig::default().service;
+                let (client, mut queue) = CatalogClient::new(Caller::new(), address, fallback, Duration::ZERO);
+                let respond = async {
+                    let value = Some(Arc::new(StockResponse::new(&stock, None)));
+                    let reading = Reading { value, index: 1, cacheable: false, serving };
+                    assert!(queue.recv().await.unwrap().reply.send(reading).is_ok());
+                };
+                let lookup = client.stock(Fetch { name: stock.name, for_cache: false }, Consistency::Current);
+                let (found, ()) = tokio::join!(lookup, respond);
+                assert_eq!(found.map(|(_, is_stale)| is_stale), expected, "{serving:?} with {fallback:?}");
+            }
         }
     }
 }

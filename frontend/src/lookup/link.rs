@@ -379,7 +379,7 @@ mod tests {
             sender.try_send(QueuedFetch { fetch, consistency, context: None, reply }).unwrap();
             (response, expected)
         });
-        let (mut catalog, _lookups) = FakeCatalog::start(queue, 0).await;
+        let (mut catalog, lookups) = FakeCatalog::start(queue, 1).await;
         catalog.expect_fetch(&cases.map(|_| name)).await;
         let first = CatalogToFrontend::Fetched(cases.map(|(_, serving, _)| reading(1, serving)).into());
         let later = |index, serving| {
@@ -392,6 +392,7 @@ mod tests {
                 let found = timeout(WAIT_MAX, response).await.unwrap().unwrap();
                 assert_eq!((found.index, found.serving == Serving::Behind), (index, index == 3));
             }
+            assert_eq!(lookups.cache.lock().len(), 0, "the catalog would not invalidate a value that is not cacheable");
         }
     }
 

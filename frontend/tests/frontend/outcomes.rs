@@ -1,6 +1,6 @@
 //! In every request form, a rejected trade reports `not_applied` only if the request cannot be a retry.
 
-use bazaar_protocol::query::Query;
+use bazaar_protocol::{ApiError, query::Query};
 use bazaar_test_support::wait_until;
 use futures::future::join_all;
 use reqwest::RequestBuilder;
@@ -131,6 +131,18 @@ async fn the_message_about_an_unknown_outcome_has_the_generated_key() {
         "outcome_unknown",
         &format!("(Idempotency-Key: {})", response.header("idempotency-key")),
     );
+}
+
+#[tokio::test]
+async fn a_refusal_is_not_certain_if_the_link_broke_during_an_earlier_attempt() {
+    let bazaar = bazaar_with("").await;
+    bazaar.shared.world().is_full = true;
+    for (hangs_up, outcome) in [(false, "not_applied"), (true, "unknown")] {
+        bazaar.shared.world().hangs_up = hangs_up;
+        let (response, refusal) = (bazaar.post("/orders", TRADE).await, ApiError::no_space());
+        response.assert_error(refusal.code, "no_space", &refusal.message);
+        assert_eq!(response.json()["error"]["outcome"], outcome);
+    }
 }
 
 /// The frontend generated the key, so only its own retry can show that the trade was executed.

@@ -234,6 +234,19 @@ async fn a_list_from_the_leader_has_all_changes_that_happened_between_its_pages(
 }
 
 #[tokio::test]
+async fn a_page_from_the_leader_does_not_undo_the_changes_that_are_newer_than_it() {
+    let bazaar = without_a_catalog(|world, query| {
+        // The last stock changes again after the last page was read.
+        let number = if matches!(query, Query::Changed(_)) { 2 * PAGE_STOCKS_MAX - 1 } else { 0 };
+        let stock = world.stocks[&numbered_name(number)];
+        world.change_stock(Stock { on_hand: stock.on_hand + 1, version: stock.version + 1, ..stock });
+    })
+    .await;
+    let list = read(bazaar.client.get(format!("http://{}/stocks", bazaar.public))).await;
+    assert_eq!(list, all_stocks(&bazaar.shared.world()));
+}
+
+#[tokio::test]
 async fn there_is_no_list_if_the_leader_has_forgotten_the_changes_between_its_pages() {
     let bazaar = without_a_catalog(|world, query| {
         change_earlier_pages(world, query);

@@ -232,6 +232,22 @@ async fn the_list_of_a_catalog_of_another_cluster_is_not_returned() {
 }
 
 #[tokio::test]
+async fn a_catalog_of_another_cluster_gets_no_link_and_so_no_lookups() {
+    let bazaar = bazaar().await;
+    let links = {
+        let mut world = bazaar.shared.world();
+        world.catalog_is_foreign = true;
+        world.close_links();
+        world.incarnations.len()
+    };
+    bazaar.until("a request for a link", |world| world.foreign_hellos > 0).await;
+    assert_eq!(bazaar.shared.world().incarnations.len(), links);
+    bazaar.until_status("/orders", r#"{"name":"GameStart","type":"buy","quantity":1}"#, 200).await;
+    let response = bazaar.get("/stocks/GameStart").await;
+    assert_eq!((response.status, response.header("x-cluster-id"), bazaar.shared.fetches()), (200, "bazaar-1", 0));
+}
+
+#[tokio::test]
 async fn an_error_page_in_place_of_the_catalogs_list_is_not_passed_on() {
     let bazaar = bazaar().await;
     bazaar.shared.world().has_broken_proxy = true;

@@ -291,6 +291,62 @@ async fn a_stream_waits_for_an_order_that_the_leader_leaves_out_instead_of_skipp
 }
 
 #[tokio::test]
+async fn an_event_stream_starts_after_the_last_event_and_not_after_the_last_order() {
+    let bazaar = bazaar().await;
+    bazaar.shared.world().add_history(3);
+    for query in ["", "?after=4"] {
+        let request = bazaar.client.get(format!("http://{}/events/stream{query}", bazaar.public));
+        let first = Follower::sent(request).await.block().await;
+        assert!(first.starts_with("event: start\nid: 4@bazaar-1\n"), "{first}");
+    }
+}
+
+#[tokio::test]
+async fn an_event_that_a_stream_reads_before_the_shared_buffer_has_it_is_sent_once() {
+    let bazaar = bazaar().await;
+    bazaar.shared.world().add_history(3);
+    bazaar.shared.world().before_read = |world, query| {
+        if matches!(query, Query::Events(query) if query.after == 0) && world.orders.len() == 3 {
+            world.add_order("BoarCo", "alice");
+        }
+    };
+    let mut follower = Checked::open(&bazaar, ("/events/stream", false, true)).await.follower;
+    assert_eq!(follower.numbers(5).await, [1, 2, 3, 4, 5]);
+    bazaar.shared.world().add_order("BoarCo", "alice");
+    assert_eq!(follower.numbers(1).await, [6]);
+}
+
+#[tokio::test]
+async fn the_stream_of_an_account_gets_its_old_orders_even_if_the_search_for_them_fails() {
+    let bazaar = bazaar().await;
+    bazaar.shared.world().add_history(7);
+    bazaar.shared.world().before_read = |world, query| {
+        world.garbled_read = matches!(query, Query::Find(_)).then_some(world.queries.len());
+    };
+    Checked::open(&bazaar, ("/orders/stream", true, true)).await.gets_all_after(&bazaar, |_| {}).await;
+}
+
+#[tokio::test]
+async fn the_stream_of_an_account_gets_an_order_that_arrives_during_its_last_search() {
+    /// Two pages of a stream. The first one is often read in the same call as the poller's.
+    const OLD: u64 = 300;
+    let bazaar = bazaar().await;
+    let add_order = || bazaar.shared.world().add_order("BoarCo", "alice");
+    (0..OLD).for_each(|_| add_order());
+    bazaar.shared.world().delays_reply = Some(|queries| matches!(queries, [Query::Find(query)] if query.after > 0));
+    let mut up_to_date = Follower::open(&bazaar, "").await;
+    let mut behind = Checked::open(&bazaar, ("/orders/stream", true, true)).await.follower;
+    let is_last = |query: &Query| matches!(query, Query::Find(query) if query.after > 0);
+    bazaar.until("the last search", |world| world.queries.iter().any(is_last)).await;
+    add_order();
+    assert_eq!(up_to_date.numbers(1).await, [OLD + 1]);
+    bazaar.shared.world().send_delayed_reply();
+    behind.expect((1..=OLD).collect(), "the old orders").await;
+    add_order();
+    assert_eq!(behind.numbers(2).await, [OLD + 1, OLD + 2]);
+}
+
+#[tokio::test]
 async fn a_client_that_is_many_pages_behind_gets_everything_in_order() {
     for way in WAYS {
         let bazaar = bazaar().await;
@@ -475,12 +531,19 @@ async fn a_stream_starts_again_if_the_leader_has_other_orders_under_the_same_num
     let mut follower = Follower::open(&bazaar, "").await;
     trade(&bazaar, 2).await;
     assert_eq!(follower.numbers(2).await, [1, 2]);
-    for millis in [12_345, 23_456] {
-        bazaar.shared.world().orders[1].time = bazaar_shop::Timestamp::from_millis(millis);
+    for (millis, after_an_outage) in [(12_345, false), (23_456, true)] {
+        {
+            let mut world = bazaar.shared.world();
+            world.garbled_read = after_an_outage.then_some(world.queries.len());
+            world.orders[1].time = bazaar_shop::Timestamp::from_millis(millis);
+        }
         let reset = async { while !follower.block().await.starts_with("event: reset") {} };
         timeout(WAIT_MAX, reset).await.expect("the stream starts again");
         assert_eq!(follower.numbers(2).await, [1, 2]);
     }
+    let mut later = Follower::open(&bazaar, "").await;
+    trade(&bazaar, 1).await;
+    assert_eq!(later.numbers(1).await, [3], "a stream that opens after the rollback gets no reset");
 }
 
 #[tokio::test]

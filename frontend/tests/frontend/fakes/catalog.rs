@@ -43,13 +43,17 @@ async fn catalog_list(
         Some(page) => page.select(world.stocks.range((page.start(), Bound::Unbounded)).map(|(_, stock)| stock)),
         None => StockList::all(world.stocks.values()),
     };
-    let cluster = if world.catalog_is_foreign { "other-1" } else { &world.cluster_id };
+    let cluster = world.catalog_cluster();
     let head = [(headers::LOG_INDEX, world.log_index.to_string()), (headers::CLUSTER_ID, cluster.to_owned())];
     Ok((head, is_stale.then_some([(headers::CONSISTENCY, "stale")]), axum::Json(list)).into_response())
 }
 
 async fn connect(State(shared): State<Arc<Shared>>, request: Request) -> Result<Response, ApiFailure> {
-    let cluster = shared.world().cluster_id.parse().unwrap();
+    let cluster = {
+        let mut world = shared.world();
+        world.foreign_hellos += usize::from(world.catalog_is_foreign);
+        world.catalog_cluster().parse().unwrap()
+    };
     let hello = Hello::<CacheHello>::of(&request, Identity::Catalog, &cluster)?;
     let (response, mut link) = hello.accept(&cluster);
     shared.world().incarnations.push(hello.details.incarnation);

@@ -102,8 +102,11 @@ pub(crate) struct World {
     pub(crate) has_index: bool,
     /// Lets a test change the world between two reads.
     pub(crate) before_read: fn(&mut World, &Query),
-    /// The query at this position in `queries` gets the result of another kind of query.
+    /// The query at this position in `queries` gets a result that cannot be decoded.
     pub(crate) garbled_read: Option<usize>,
+    /// The reply to the next call with such queries waits for [`World::send_delayed_reply`].
+    pub(crate) delays_reply: Option<fn(&[Query]) -> bool>,
+    delayed_reply: Option<Box<dyn FnOnce() + Send>>,
     pub(crate) outcomes: BTreeMap<IdempotencyKey, StoredOutcome>,
     pub(crate) log_index: u64,
     /// As in the leader's health.
@@ -120,12 +123,18 @@ pub(crate) struct World {
     pub(crate) list_headers: HeaderMap,
     /// A proxy responds to those requests with its own error page.
     pub(crate) has_broken_proxy: bool,
-    /// The catalog's lists name another cluster.
+    /// The catalog's lists and new links name another cluster.
     pub(crate) catalog_is_foreign: bool,
+    /// The number of requests for a link that the catalog received while it was foreign.
+    pub(crate) foreign_hellos: usize,
     /// What the catalog reports about its links.
     pub(crate) frontends: Vec<FrontendStatus>,
     /// The leader executes this many calls with trades, but responds with an error.
     pub(crate) lost_responses: usize,
+    /// The leader closes the link instead of responding to the next call with operations.
+    pub(crate) hangs_up: bool,
+    /// The leader refuses all operations for lack of disk space.
+    pub(crate) is_full: bool,
     /// The leader rejects all calls as `overloaded`, so their requests stay in the frontend's queue.
     pub(crate) is_overloaded: bool,
     /// The keys of the trades in those calls.
@@ -242,6 +251,8 @@ async fn start_fakes(settings: &str, lease_millis: u64) -> (String, Arc<Shared>)
         has_index: false,
         before_read: |_, _| {},
         garbled_read: None,
+        delays_reply: None,
+        delayed_reply: None,
         outcomes: BTreeMap::new(),
         log_index: 5,
         cluster_version: bazaar_shop::version::NEWEST,
@@ -253,8 +264,11 @@ async fn start_fakes(settings: &str, lease_millis: u64) -> (String, Arc<Shared>)
         list_headers: HeaderMap::new(),
         has_broken_proxy: false,
         catalog_is_foreign: false,
+        foreign_hellos: 0,
         frontends: Vec::new(),
         lost_responses: 0,
+        hangs_up: false,
+        is_full: false,
         is_overloaded: false,
         refused_keys: BTreeSet::new(),
         link: None,

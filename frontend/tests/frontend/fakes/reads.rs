@@ -42,11 +42,11 @@ impl World {
                 query.encode_output(&Page::new(rest, query.limit, self.log_index))
             }
             Query::Events(query) => query.encode_output(&self.find_events(query)),
-            // Each page has only one log entry.
-            Query::Changed(query) => query.encode_output(&self.changes.get(&(query.0 + 1)).map(|stock| Page {
-                items: vec![*stock],
-                more: query.0 + 1 < self.log_index,
-                log_index: query.0 + 1,
+            // Each page has at most two log entries.
+            Query::Changed(query) => query.encode_output(&self.changes.contains_key(&(query.0 + 1)).then(|| {
+                let log_index = self.log_index.min(query.0 + 2);
+                let items = self.changes.range(query.0 + 1..=log_index).map(|(_, stock)| *stock).collect();
+                Page { items, more: log_index < self.log_index, log_index }
             })),
             Query::Order(query) => {
                 query.encode_output(&orders.iter().find(|order| order.number == query.0).map(read_order))

@@ -45,10 +45,19 @@ async fn connect_replica(State((id, shared)): State<Replica>, request: Request) 
                 ToReplica::CheckHealth { .. } => link.send(&Extensible(world.report(id)), None),
                 ToReplica::Submit(..) if !hello.details.wants_status => panic!("a trade on the link for queries"),
                 ToReplica::Read(..) if hello.details.wants_status => panic!("a query on the link for trades"),
+                ToReplica::Submit(..) if std::mem::take(&mut world.hangs_up) => return,
                 ToReplica::Submit(operations, caller) => {
                     link.reply(caller, &world.submit(id, &operations).map_err(Into::into))
                 }
-                ToReplica::Read(queries, caller) => link.reply(caller, &world.reads(id, &queries).map_err(Into::into)),
+                ToReplica::Read(queries, caller) => {
+                    let (sender, results) = (link.sender(), world.reads(id, &queries).map_err(Into::into));
+                    let reply = move || sender.reply(caller, &results);
+                    if world.delays_reply.take_if(|delays| delays(&queries)).is_some() {
+                        world.delayed_reply = Some(Box::new(reply));
+                    } else {
+                        reply();
+                    }
+                }
                 ToReplica::Lead | ToReplica::Found { .. } => {}
                 ToReplica::Leave => return world.left_replicas.push(id),
             }

@@ -1,20 +1,41 @@
 //! How the fake leader handles calls and decides operations.
 
-use bazaar_protocol::query::{NewestOrder, TypedQuery};
+use bazaar_shop::codec;
 
 use super::*;
+
+/// A result without bytes, which is not valid for any query.
+fn empty_result() -> QueryResult {
+    codec::decode(&codec::encode(&Vec::<u8>::new())).unwrap()
+}
 
 impl World {
     pub(super) fn serving(&self) -> Serving {
         if self.catalog_is_current { Serving::Yes } else { Serving::NoLease }
     }
 
+    pub(crate) fn close_links(&mut self) {
+        std::mem::take(&mut self.links).cancel();
+    }
+
     /// Replaces the cluster with one that has the first `orders` orders.
     pub(crate) fn restore(&mut self, orders: usize) {
         self.cluster_id = "restored-1".into();
-        std::mem::take(&mut self.links).cancel();
+        self.close_links();
         self.orders.truncate(orders);
         self.outcomes.retain(|key, _| self.orders.iter().any(|order| order.key == *key));
+    }
+
+    pub(super) fn catalog_cluster(&self) -> &str {
+        if self.catalog_is_foreign { "other-1" } else { &self.cluster_id }
+    }
+
+    /// Sends the reply that `delays_reply` has held back, if any, and delays no further one.
+    pub(crate) fn send_delayed_reply(&mut self) {
+        self.delays_reply = None;
+        if let Some(send) = self.delayed_reply.take() {
+            send();
+        }
     }
 
     pub(super) fn report(&self, id: ReplicaId) -> StatusReport {
@@ -41,6 +62,9 @@ impl World {
     pub(super) fn submit(&mut self, id: ReplicaId, operations: &[Operation]) -> Result<Submitted, ApiError> {
         self.check_leader(id)?;
         self.operations.extend_from_slice(operations);
+        if self.is_full {
+            return Ok(Submitted { log_index: self.log_index, decisions: vec![Decision::NoSpace; operations.len()] });
+        }
         let trade =
             |operation: &Operation| if let Operation::Trade(trade) = operation { Some(trade.clone()) } else { None };
         let Some(trades) = operations.iter().map(trade).collect::<Option<Vec<Trade>>>() else {
@@ -70,7 +94,7 @@ impl World {
             (self.before_read)(self, query);
             let is_garbled = self.garbled_read == Some(self.queries.len());
             self.queries.push(query.clone());
-            results.push(if is_garbled { NewestOrder.encode_output(&None) } else { self.read(query) });
+            results.push(if is_garbled { empty_result() } else { self.read(query) });
         }
         Ok(results)
     }
