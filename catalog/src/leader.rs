@@ -122,8 +122,15 @@ mod tests {
 
     use super::*;
 
-    /// Replica 1 leads until it gets a change, to which it never responds. Replica 2 then leads the next term.
-    fn serve_replica(id: ReplicaId, listener: TcpListener, voters: Vec<ServiceAddress>, is_replaced: Arc<AtomicBool>) {
+    /// Replica 1 leads until it gets a change, to which it never responds. Replica 2 then leads the next term, and
+    /// responds with `decisions`.
+    fn serve_replica(
+        id: ReplicaId,
+        listener: TcpListener,
+        voters: Vec<ServiceAddress>,
+        is_replaced: Arc<AtomicBool>,
+        decisions: Vec<Decision>,
+    ) {
         let accept = move |request: Request| async move {
             let cluster = "c1".parse().unwrap();
             let hello = Hello::<ClientHello>::of(&request, Identity::Replica(id), &cluster).unwrap();
@@ -145,7 +152,7 @@ mod tests {
                     match message {
                         ToReplica::Submit(..) if id == 1 => is_replaced.store(true, Ordering::SeqCst),
                         ToReplica::Submit(_, to) => {
-                            link.reply(to, &Ok(Submitted { log_index: 7, decisions: Vec::new() }))
+                            link.reply(to, &Ok(Submitted { log_index: 7, decisions: decisions.clone() }))
                         }
                         _ => link.send(&Extensible(report), None),
                     }
@@ -157,8 +164,8 @@ mod tests {
         tokio::spawn(bazaar_runtime::serve(listener, routes, HttpLimits::default(), CancellationToken::new()));
     }
 
-    #[tokio::test]
-    async fn a_change_is_not_applied_before_there_is_a_leader_and_follows_one_that_replaces_a_silent_one() {
+    /// Starts both replicas. The result does not connect to them until it runs.
+    async fn start_replicas(decisions: &[Decision]) -> Arc<Replicas> {
         let bind = async || TcpListener::bind("127.0.0.1:0").await.unwrap();
         let listeners = [(1, bind().await), (2, bind().await)];
         let address =
@@ -170,10 +177,18 @@ mod tests {
         let config = ClusterConfig::parse(&String::from_iter(voters.iter().map(section))).unwrap();
         let is_replaced = Arc::new(AtomicBool::new(false));
         for (id, listener) in listeners {
-            serve_replica(id, listener, voters.clone(), Arc::clone(&is_replaced));
+            serve_replica(id, listener, voters.clone(), Arc::clone(&is_replaced), decisions.to_vec());
         }
-        let replicas = Replicas::new(&config, Connector::default(), None, None);
-        let change = [Listing::new("k".parse().unwrap(), "A".parse().unwrap(), ListingChange::Remove)];
+        Replicas::new(&config, Connector::default(), None, None)
+    }
+
+    fn removal() -> [Listing; 1] {
+        [Listing::new("k".parse().unwrap(), "A".parse().unwrap(), ListingChange::Remove)]
+    }
+
+    #[tokio::test]
+    async fn a_change_is_not_applied_before_there_is_a_leader_and_follows_one_that_replaces_a_silent_one() {
+        let (replicas, change) = (start_replicas(&[]).await, removal());
         let [running, stopped] = [(); 2].map(|()| CancellationToken::new());
         stopped.cancel();
         let refusal = submit(&replicas, &change, &stopped).await.unwrap_err();
@@ -183,5 +198,16 @@ mod tests {
             submitted = submit(&replicas, &change, &running) => assert_eq!(submitted.unwrap().log_index, 7),
             _ = replicas.run() => panic!("the cluster was replaced"),
         }
+    }
+
+    #[tokio::test]
+    async fn a_refusal_by_the_next_leader_says_nothing_about_the_call_to_the_silent_one() {
+        let (replicas, change) = (start_replicas(&[Decision::NoSpace]).await, removal());
+        let running = CancellationToken::new();
+        let refusal = tokio::select! {
+            submitted = submit(&replicas, &change, &running) => submitted.unwrap_err(),
+            _ = replicas.run() => panic!("the cluster was replaced"),
+        };
+        assert_eq!((refusal.kind, refusal.outcome), (ErrorKind::NoSpace, Some(CommitStatus::Unknown)));
     }
 }

@@ -42,7 +42,7 @@ use tokio::{net::TcpListener, sync::mpsc, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
 
 /// A catalog is silent for one TTL after startup, so most tests use a short TTL.
-const TTL_MS: u64 = 150;
+pub(crate) const TTL_MS: u64 = 150;
 /// A lease long enough to outlast any machine stall.
 pub(crate) const LONG_LEASE_MS: u64 = 3_600_000;
 
@@ -115,6 +115,13 @@ impl FakeLeader {
         let (link, _) = catalog.as_ref().unwrap();
         link.send(&ReplicaToCatalog::Announce(Announcement { entry, stocks: names.to_vec() }), None);
         entry
+    }
+
+    /// Grants a lease as if the catalog had requested it at `asked_at` on its own clock.
+    pub(crate) async fn grant_at(&self, asked_at: Duration, duration: Duration) {
+        let catalog = self.catalog.lock().await;
+        let (link, _) = catalog.as_ref().unwrap();
+        link.send(&ReplicaToCatalog::Granted { asked_at, grant: LeaseGrant { duration, ..self.grant() } }, None);
     }
 
     /// Commits and publishes a purchase.

@@ -8,9 +8,11 @@ use std::{
 use ::metrics::{Counter, Gauge, Histogram, Key, KeyName, Metadata, Recorder, SharedString, Unit};
 use bazaar_protocol::internal::{CatalogHello, FETCHES_MAX, Fetch, InvalidatedStocks, REFILLS_MAX};
 use bazaar_shop::StockChange;
+use futures::future::BoxFuture;
 use tokio::task::JoinHandle;
 
 use super::*;
+use crate::mirror::StockUpdate;
 
 /// No lease ends and no timer fires during a test.
 const LEASES: LeaseConfig =
@@ -362,4 +364,46 @@ async fn only_what_changes_the_copy_is_stored_and_nothing_after_the_close() {
     catalog.close().await;
     assert_eq!(replace(30).await.unwrap_err(), stopping());
     assert_eq!(*writes.0.lock(), [20, 22, 0]);
+}
+
+/// The write of a whole copy waits for a message.
+struct SlowDisk(parking_lot::Mutex<std::sync::mpsc::Receiver<()>>);
+
+impl Store for SlowDisk {
+    fn write(&self, _cluster: &ClusterId, change: &Change) -> anyhow::Result<()> {
+        if matches!(change.update, StockUpdate::All(_)) {
+            self.0.lock().recv()?;
+        }
+        Ok(())
+    }
+
+    fn flush(&self) -> anyhow::Result<()> {
+        Ok(())
+    }
+}
+
+/// A new leader does not know what its predecessor has sent.
+#[tokio::test]
+async fn a_batch_waits_until_an_earlier_inventory_or_discard_is_exposed() {
+    let leases = LeaseConfig { ttl_ms: 3, ..LEASES };
+    let (fatal, _) = mpsc::channel(1);
+    let (finish_write, finished) = std::sync::mpsc::channel();
+    let disk = Arc::new(SlowDisk(finished.into()));
+    let mirror = Mirror::new(leases, InventoryCopy::default(), MonotonicTime::ZERO);
+    let catalog = Arc::new(Catalog::new(mirror, Clock::start(), leases, disk, CancellationToken::new(), fatal));
+    // Returns the exposed log index in the replies to `first` and to the batch.
+    let publish_during = async |first: BoxFuture<'_, Result<Published, ApiError>>, through: u64| {
+        let batch = PublishBatch { previous: through - 1, through, changes: Vec::new() };
+        let write = async {
+            // This runtime is single-threaded, so the tasks of both changes run meanwhile.
+            tokio::task::yield_now().await;
+            finish_write.send(()).unwrap();
+        };
+        let (first, second, ()) = tokio::join!(first, catalog.publish(cluster(), batch, Duration::ZERO), write);
+        [first, second].map(|published| published.unwrap().0.exposed)
+    };
+    let inventory = catalog.replace(cluster(), InventorySnapshot { index: 21, stocks: vec![stock(1)] });
+    assert_eq!(publish_during(Box::pin(inventory), 22).await, [21, 22]);
+    // The process has only one warning about a discarded copy, so this one has the same index as in the test above.
+    assert_eq!(publish_during(Box::pin(catalog.discard(cluster())), 1).await, [0, 1]);
 }

@@ -183,3 +183,39 @@ fn a_change_holds_up_no_confirmation_for_a_frontend_that_it_does_not_wait_for() 
     change(&mut mirror, 11, &["C"]);
     assert_eq!(confirmed(&mut mirror, NOW), [entry(12)]);
 }
+
+#[test]
+fn the_acknowledgement_of_an_announcement_does_not_count_for_a_change_that_was_sent_after_it() {
+    let mut mirror = leased_mirror();
+    let cache = frontend(&mut mirror, &["A", "B"]);
+    announce(&mut mirror, 12, "A");
+    change(&mut mirror, 11, &["B"]);
+    for _ in 0..2 {
+        assert!(!exposes(&mut mirror, 2_000));
+        mirror.acknowledge(cache, Vec::new());
+    }
+    assert!(exposes(&mut mirror, 2_000));
+}
+
+#[test]
+fn a_change_of_only_one_announced_stock_waits_for_the_invalidation_of_all() {
+    let mut mirror = leased_mirror();
+    let cache = frontend(&mut mirror, &["A", "B"]);
+    mirror.announce(Announcement { entry: entry(11), stocks: vec![name("A"), name("B")] });
+    assert_eq!(change(&mut mirror, 11, &["B"]), []);
+    assert!(!exposes(&mut mirror, 2_000));
+    mirror.acknowledge(cache, Vec::new());
+    assert!(exposes(&mut mirror, 2_000));
+}
+
+#[test]
+fn a_confirmation_waits_for_a_lease_that_was_granted_after_the_invalidation_of_the_pending_change() {
+    let mut mirror = leased_mirror();
+    let cache = frontend(&mut mirror, &["A", "B"]);
+    change(&mut mirror, 11, &["A"]);
+    grant(&mut mirror, 2_500, 1_000, 10);
+    assert_eq!(lease_ms(&mut mirror, cache, 2_500), Some(1_000));
+    announce(&mut mirror, 12, "B");
+    assert_eq!(confirmed(&mut mirror, at(3_599)), []);
+    assert_eq!(confirmed(&mut mirror, at(3_600)), [entry(12)]);
+}

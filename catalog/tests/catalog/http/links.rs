@@ -1,4 +1,4 @@
-//! Which frontends get a link, and how they are listed.
+//! Which frontends get a link, how they are listed, and the lease on the link to the leader.
 
 use super::*;
 
@@ -70,5 +70,26 @@ async fn a_frontend_that_is_too_old_for_the_cluster_version_gets_no_link() {
     catalog.until_listed().await;
     let refusal = catalog.dial(9, "127.0.0.1:8080").await.err().expect("no link");
     assert!(refusal.contains(bazaar_protocol::api::RELEASE_TOO_OLD), "{refusal}");
+    catalog.stop().await;
+}
+
+#[tokio::test]
+async fn the_lease_from_the_leader_counts_from_its_request_and_not_from_its_arrival() {
+    let cluster = Cluster::start().await;
+    cluster.leader.grants.store(false, Ordering::SeqCst);
+    let directory = tempfile::tempdir().unwrap();
+    let catalog = cluster.catalog(directory.path()).await;
+    // The catalog handles messages in order, and exposes an entry only after its silence.
+    let publish_entry = || cluster.leader.buy_each(&[], 0);
+    publish_entry().await;
+    let [silence, long] = [TTL_MS, LONG_LEASE_MS].map(Duration::from_millis);
+    // The first lease has ended during the silence, and the second belongs to no request.
+    for (asked_at, duration) in [(Duration::ZERO, silence), (long, long)] {
+        cluster.leader.grant_at(asked_at, duration).await;
+        publish_entry().await;
+        expect_error(catalog.get("/readyz").await, 503, "no_leader", "the catalog has no lease").await;
+    }
+    cluster.leader.grant_at(Duration::ZERO, long).await;
+    catalog.until_listed().await;
     catalog.stop().await;
 }

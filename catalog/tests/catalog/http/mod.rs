@@ -27,7 +27,7 @@ use bazaar_test_support::{
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
-use crate::support::{Cluster, LONG_LEASE_MS, RunningCatalog, eventually};
+use crate::support::{Cluster, LONG_LEASE_MS, RunningCatalog, TTL_MS, eventually};
 
 fn header<'a>(response: &'a reqwest::Response, name: &str) -> &'a str {
     response.headers().get(name).unwrap_or_else(|| panic!("no {name}")).to_str().unwrap()
