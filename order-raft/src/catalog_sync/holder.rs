@@ -283,6 +283,17 @@ mod tests {
         assert_eq!(problem(holder.status()), (None, false));
     }
 
+    /// The first catalog may still be running, and its frontends may still use their caches.
+    #[tokio::test]
+    async fn a_second_catalog_is_refused_even_if_the_link_of_the_first_has_closed() {
+        let (holder, _links) = with_ttl(HOUR);
+        let (first, _open) = connect(&holder, 1).unwrap();
+        assert!(holder.admits());
+        first.close();
+        let refused = connect(&holder, 2).map(drop).unwrap_err();
+        assert!(refused.kind == ErrorKind::Overloaded && refused.message.contains("another catalog"), "{refused}");
+    }
+
     #[tokio::test]
     async fn a_catalog_that_takes_over_from_a_silent_one_starts_without_its_problems() {
         // Without a TTL, no catalog can still hold a lease.

@@ -407,7 +407,7 @@ mod tests {
             (catalog, gate)
         }
 
-        /// Each lease that the task grants lasts an hour.
+        /// Each lease that the task grants lasts an hour. Its floor shows from when it counts, in nanoseconds.
         async fn connect_with(
             leases: LeaseConfig,
             directory: &std::path::Path,
@@ -422,7 +422,9 @@ mod tests {
                 state: Arc::clone(state),
                 gate: Arc::clone(&gate),
                 holder: Arc::clone(&holder),
-                grant: Box::new(|_| Some(LeaseGrant { duration: HOUR, floor: 0 })),
+                grant: Box::new(|from| {
+                    Some(LeaseGrant { duration: HOUR, floor: from.since_origin().as_nanos() as u64 })
+                }),
                 quorum_acked_at: Box::new(|| None),
                 clock,
             };
@@ -449,6 +451,14 @@ mod tests {
 
         async fn receive(&mut self) -> ReplicaToCatalog {
             tokio::time::timeout(Duration::from_secs(60), self.0.receive()).await.unwrap().unwrap().0
+        }
+
+        async fn renew(&mut self) -> LeaseGrant {
+            let asked_at = Duration::from_secs(7);
+            self.0.send(&CatalogToReplica::Renew { asked_at }, None);
+            let ReplicaToCatalog::Granted { asked_at: echo, grant } = self.receive().await else { panic!("no lease") };
+            assert_eq!(echo, asked_at);
+            grant
         }
 
         /// Reports that the copy is at `index`, and returns the leader's next message.
@@ -530,10 +540,7 @@ mod tests {
         let (mut catalog, gate, holder) = Catalog::connect_with(leases, &directory, &state).await;
         holder.commit_took(Duration::ZERO);
         catalog.reply(1, state.checksum_at(1).unwrap()).await;
-        let asked_at = Duration::from_secs(7);
-        catalog.0.send(&CatalogToReplica::Renew { asked_at }, None);
-        let grant = LeaseGrant { duration: HOUR, floor: 0 };
-        assert_eq!(catalog.receive().await, ReplicaToCatalog::Granted { asked_at, grant });
+        assert_eq!(catalog.renew().await.duration, HOUR);
 
         let mut is_suspended_after = async |index, delay, waited_for_frontends| {
             apply(&state, index, &Command::new(vec![listing(&format!("L{index}"), 1)]));
@@ -552,6 +559,20 @@ mod tests {
         let began = Instant::now();
         assert!(!is_suspended_after(3, Duration::ZERO, Duration::ZERO).await || began.elapsed() > leases.ttl() / 4);
         assert!(is_suspended_after(4, long, Duration::ZERO).await);
+    }
+
+    /// Lease rule R10.
+    #[tokio::test]
+    async fn renewals_do_not_extend_the_lease_of_a_catalog_that_has_not_acknowledged_a_batch() {
+        let leases = LeaseConfig { ttl_ms: 3_600_000, renew_ms: 3_600_000, ..LeaseConfig::default() };
+        let (directory, state) = open_for_tasks();
+        list_many(&state, 1, 1);
+        let (mut catalog, ..) = Catalog::connect_with(leases, &directory, &state).await;
+        catalog.reply(1, state.checksum_at(1).unwrap()).await;
+        assert!(catalog.renew().await.floor < catalog.renew().await.floor);
+        apply(&state, 2, &Command::new(vec![listing("L2", 1)]));
+        assert!(matches!(catalog.receive().await, ReplicaToCatalog::Batch { .. }));
+        assert_eq!(catalog.renew().await, catalog.renew().await);
     }
 
     #[tokio::test]

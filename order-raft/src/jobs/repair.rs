@@ -191,6 +191,7 @@ mod tests {
     };
     use bazaar_protocol::config::ReplicaConfig;
     use bazaar_runtime::{ApiFailure, HttpLimits, serve, storage::disk::Room};
+    use futures::FutureExt;
     use tokio::{net::TcpListener, sync::mpsc};
     use tokio_util::sync::CancellationToken;
 
@@ -241,7 +242,11 @@ mod tests {
             }
         })
         .await;
-        assert!(cluster.replica.condition.is_leaving.load(Ordering::SeqCst));
+        let is_leaving = &cluster.replica.condition.is_leaving;
+        assert!(is_leaving.swap(false, Ordering::SeqCst));
+        // Another corrupt replica may ask this one while the replies are still on their way.
+        let _ = leave(0).now_or_never();
+        assert!(is_leaving.load(Ordering::SeqCst));
 
         let waits = Err("the repair is deferred until the other replicas form a quorum without it".to_owned());
         assert_eq!(leave(1).await, waits);

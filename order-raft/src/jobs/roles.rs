@@ -126,20 +126,35 @@ mod tests {
     use super::*;
     use crate::node::tests::{Cluster, in_time};
 
+    fn watcher(cluster: &Cluster, events: Arc<Events>) -> RoleWatcher {
+        let replica = &cluster.replica;
+        RoleWatcher {
+            node: replica.node.clone(),
+            reporter: replica.reporter.clone(),
+            gate: replica.gate.clone(),
+            condition: replica.condition.clone(),
+            events,
+        }
+    }
+
+    #[tokio::test]
+    async fn a_leader_that_was_elected_again_between_two_rounds_serves_in_its_new_term() {
+        let cluster = Cluster::start(0).await;
+        let node = &cluster.node;
+        node.gate.set_term(Some(node.status().term - 1));
+        assert!(node.admit().is_err());
+        let watching = watcher(&cluster, cluster.replica.events.clone()).run(CancellationToken::new());
+        assert!(poll!(pin!(watching)).is_pending());
+        assert_eq!(node.admit().map(drop), Ok(()));
+    }
+
     #[tokio::test]
     async fn the_voters_at_the_start_are_no_change_and_the_job_fails_with_the_reason_why_raft_has_stopped() {
         let cluster = Cluster::start(2).await;
         let replica = &cluster.replica;
         let directory = tempfile::tempdir().unwrap();
         let events = Arc::new(Events::open(directory.path()));
-        let watcher = RoleWatcher {
-            node: replica.node.clone(),
-            reporter: replica.reporter.clone(),
-            gate: replica.gate.clone(),
-            condition: replica.condition.clone(),
-            events: events.clone(),
-        };
-        let mut watching = pin!(watcher.run(CancellationToken::new()));
+        let mut watching = pin!(watcher(&cluster, events.clone()).run(CancellationToken::new()));
         assert!(poll!(watching.as_mut()).is_pending());
         assert_eq!(events.all(), []);
 

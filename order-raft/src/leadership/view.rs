@@ -440,6 +440,10 @@ mod tests {
         *view.peers.quorum_sync_time.lock() = Duration::from_millis(100);
         assert_eq!(view.quorum_ack_age_max_ms(), view.config.raft.quorum_ack_age_max_ms() + 307);
 
+        // A follower may have voted for another leader while its reply was on the way.
+        let sent = |id| view.peers.get(id).state().acknowledged(report.current_term).unwrap().sent;
+        assert_eq!(view.quorum_ack(report.current_term, &view.membership()), view.others().map(sent).max());
+
         // Each of these delays is within its limit, unless the machine pauses.
         let responded_at = peer.state().acknowledged(report.current_term).unwrap().received;
         assert!(view.responded_recently(&report, id) || responded_at.elapsed() > Duration::from_millis(100));

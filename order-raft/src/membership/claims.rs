@@ -159,20 +159,31 @@ mod tests {
         tokio::spawn(serve(listener, routes, HttpLimits::default(), CancellationToken::new()));
         let directory = tempfile::tempdir().unwrap();
         let waiting = identity::Identity::establish(directory.path(), 2).unwrap();
-        for (from, cluster, hears_catalog) in [(Identity::Frontend, "a", false), (Identity::Catalog, "b", true)] {
+        for (from, cluster, expected, hears_catalog) in [
+            (Identity::Frontend, Some("a"), "a", false),
+            // Another frontend has just started.
+            (Identity::Frontend, None, "a", false),
+            (Identity::Catalog, Some("b"), "b", true),
+        ] {
             let mut dialer = Dialer::new(Connector::default(), from, Identity::Replica(2), address.clone());
-            let cluster = cluster.parse().ok();
-            let known = claims.0.lock().len();
+            let cluster = cluster.map(|cluster| cluster.parse().unwrap());
+            let hello = ClientHello { wants_status: false };
+            // On a slow machine, an attempt may time out before the listener has seen it.
             let dialing = async {
-                while claims.0.lock().len() == known {
-                    assert!(dialer.dial(ClientHello { wants_status: false }, cluster.as_ref()).await.is_err());
-                }
+                while !dialer
+                    .dial(hello, cluster.as_ref())
+                    .await
+                    .map(drop)
+                    .unwrap_err()
+                    .to_string()
+                    .contains("status 404")
+                {}
             };
             in_time(dialing).await;
             // The calls must not be forgotten on a slow machine.
             claims.0.lock().values_mut().for_each(|call| call.at += Duration::from_secs(3_600));
             let view = bootstrap::view(&waiting, &claims);
-            assert_eq!((view.expected_cluster_id, view.hears_catalog), (cluster, hears_catalog));
+            assert_eq!((view.expected_cluster_id, view.hears_catalog), (expected.parse().ok(), hears_catalog));
         }
     }
 }

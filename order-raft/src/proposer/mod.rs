@@ -371,6 +371,7 @@ mod tests {
         proposer.step(applied(0, 10, 1));
         assert_eq!(proposer.step(ProposerEvent::Leading(false)), [ProposerEffect::Unknown { request: 1 }]);
         assert_eq!(proposer.step(ProposerEvent::Released(u64::MAX)), []);
+        assert_eq!(proposer.items, 0, "its place in the queue is free");
     }
 
     #[test]
@@ -379,6 +380,7 @@ mod tests {
         proposer.step(submit(1, 1));
         proposer.step(ProposerEvent::Leading(false));
         assert_eq!(proposer.step(applied(0, 10, 1)), [ProposerEffect::Unknown { request: 1 }]);
+        assert_eq!(proposer.items, 0, "its place in the queue is free");
     }
 
     #[test]

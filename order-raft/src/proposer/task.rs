@@ -226,11 +226,16 @@ pub fn overloaded() -> ApiError {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use bazaar_runtime::RequestId;
     use bazaar_shop::order::Decision;
 
     use super::*;
-    use crate::node::tests::{Cluster, buy, in_time};
+    use crate::node::{
+        Node,
+        tests::{Cluster, buy, in_time},
+    };
 
     #[tokio::test]
     async fn a_response_has_the_index_and_the_time_of_its_entry() {
@@ -242,6 +247,25 @@ mod tests {
         let [Decision::Ordered { time, .. }] = decisions[..] else { panic!("{decisions:?}") };
         assert_eq!(log_index, index);
         assert!((before..=cluster.node.clock.now()).contains(&time));
+    }
+
+    #[tokio::test]
+    async fn an_entry_has_the_time_of_the_majority_if_the_leaders_clock_is_wrong() {
+        let cluster = Cluster::start(0).await;
+        cluster.release(u64::MAX);
+        // The node's own clock would forget readings that are not from members.
+        let clock = Arc::new(ClusterClock::default());
+        let tomorrow = clock.now().plus(Duration::from_secs(86_400));
+        (1..=2).for_each(|replica| clock.heard(replica, tomorrow, Instant::now()));
+        let Node { view, state, gate, catalog, .. } = &*cluster.node;
+        let (submissions, queue) = mpsc::channel(1);
+        let stop = CancellationToken::new();
+        tokio::spawn(run(view.raft.clone(), state.clone(), gate.clone(), catalog.clone(), clock, queue, stop.clone()));
+        let (reply, response) = oneshot::channel();
+        submissions.try_send(Submission { operations: vec![buy("k")], context: None, reply }).unwrap();
+        let decisions = in_time(response).await.unwrap().unwrap().decisions;
+        assert!(matches!(decisions[..], [Decision::Ordered { time, .. }] if time >= tomorrow), "{decisions:?}");
+        stop.cancel();
     }
 
     #[test]

@@ -99,19 +99,21 @@ async fn a_leader_has_exited_only_if_its_port_and_its_links_are_closed() {
 
 #[tokio::test]
 async fn a_new_leader_learns_what_the_follower_has_promised_to_the_old_one() {
-    let server = TestServer::start(TestPeer::responsive()).await;
-    let hour = Duration::from_secs(3_600);
-    let old = peers(RaftId::initial(3), CLUSTER);
-    *old.short_lease.lock() = Some((1, hour));
-    let mut client = network_of(&old).new_client(SERVER_ID, &server.member()).await;
-    client.append_entries(append(5), option()).await.unwrap().unwrap();
-    let ack = old.get(SERVER_ID).state().acknowledged(1).unwrap();
-    assert!(ack.lease_end == ack.sent + hour && ack.earlier_leases < hour / 2);
-    let new = peers(FIRST, CLUSTER);
-    let mut client = network_of(&new).new_client(SERVER_ID, &server.member()).await;
-    let request = AppendEntriesRequest { vote: Vote::new_committed(2, FIRST), ..append(6) };
-    client.append_entries(request, option()).await.unwrap().unwrap();
-    assert!(new.get(SERVER_ID).state().acknowledged(2).unwrap().earlier_leases > hour);
+    for entry_or_heartbeat in [append(5), commit(5)] {
+        let server = TestServer::start(TestPeer::responsive()).await;
+        let hour = Duration::from_secs(3_600);
+        let old = peers(RaftId::initial(3), CLUSTER);
+        *old.short_lease.lock() = Some((1, hour));
+        let mut client = network_of(&old).new_client(SERVER_ID, &server.member()).await;
+        client.append_entries(entry_or_heartbeat, option()).await.unwrap().unwrap();
+        let ack = old.get(SERVER_ID).state().acknowledged(1).unwrap();
+        assert!(ack.lease_end == ack.sent + hour && ack.earlier_leases < hour / 2);
+        let new = peers(FIRST, CLUSTER);
+        let mut client = network_of(&new).new_client(SERVER_ID, &server.member()).await;
+        let request = AppendEntriesRequest { vote: Vote::new_committed(2, FIRST), ..append(6) };
+        client.append_entries(request, option()).await.unwrap().unwrap();
+        assert!(new.get(SERVER_ID).state().acknowledged(2).unwrap().earlier_leases > hour);
+    }
 }
 
 /// A member that refuses connections. No other test can get its port until the sockets are dropped.

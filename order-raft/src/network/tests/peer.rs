@@ -48,7 +48,7 @@ pub(super) struct TestPeer {
     /// Appends that start at this index return a conflict.
     pub(super) conflict_at: Option<u64>,
     pub(super) grants_pre_votes: bool,
-    /// The vote in the response to a snapshot, if it is not that of the sender.
+    /// The vote in the response to an append or a snapshot, if it is not that of the sender.
     pub(super) newer_vote: Option<Vote>,
     pub(super) installed: Arc<Mutex<Vec<(SnapshotMeta, ReceivedFiles)>>>,
 }
@@ -85,6 +85,9 @@ impl RaftPeer for TestPeer {
         let first = request.entries.first().map_or(0, |entry| entry.log_id.index);
         self.started.send_modify(|started| started.push(first));
         self.responses.acquire().await.unwrap().forget();
+        if let Some(vote) = self.newer_vote {
+            return Ok(Err(AppendError::HigherVote(vote)));
+        }
         if self.conflict_at == Some(first) {
             return Ok(conflict(request.prev_log_id.unwrap()));
         }

@@ -5,7 +5,7 @@ use std::{pin::pin, time::SystemTime};
 use bazaar_runtime::storage::disk::Room;
 use bazaar_shop::{Timestamp, version};
 use futures::poll;
-use openraft::EntryPayload;
+use openraft::{EntryPayload, raft::AppendError};
 use tokio::io::copy;
 
 use super::*;
@@ -86,6 +86,18 @@ async fn only_an_append_that_the_follower_stores_backs_a_lease() {
     client.append_entries(ordinary(7), option()).await.unwrap().unwrap();
     assert!(is_acknowledged() && poll!(&mut reader).is_ready());
     assert_eq!(peer.wait_for_started(2).await, [5, 7]);
+}
+
+#[tokio::test]
+async fn a_follower_with_a_newer_vote_backs_neither_a_lease_nor_a_read() {
+    let vote = Vote::new(4, SERVER_ID);
+    let follower = TestServer::start(TestPeer { newer_vote: Some(vote), ..TestPeer::responsive() }).await;
+    let leader = peers(FIRST, CLUSTER);
+    let mut client = network_of(&leader).new_client(SERVER_ID, &follower.member()).await;
+    for request in [append(5), commit(4)] {
+        assert_eq!(client.append_entries(request, option()).await.unwrap(), Err(AppendError::HigherVote(vote)));
+        assert!(leader.get(SERVER_ID).state().acknowledged(1).is_none());
+    }
 }
 
 #[tokio::test]

@@ -136,6 +136,11 @@ async fn a_sweep_is_proposed_only_for_an_expired_hold_and_only_if_it_can_be_stor
     let time = entry_view(&log.entries(Some(before), 1).unwrap()[0], None).unwrap().time.unwrap();
     assert!((began..=node.clock.now()).contains(&time), "{time:?}");
     assert_eq!(state.cluster_version(), FIRST, "a sweep finalizes no upgrade");
+
+    // By the clocks of the majority, the leader's clock is decades ahead, and this hold has just begun.
+    (1..=2).for_each(|replica| node.clock.heard(replica, Timestamp::default(), Instant::now()));
+    write(vec![hold_with_key("later", 3_600)]).await;
+    assert_eq!((sweeps().await, state.open_holds()), (0, 1));
 }
 
 #[tokio::test]

@@ -89,8 +89,12 @@ pub(crate) fn buy(key: impl ToString) -> Operation {
 
 /// Holds one unit of the stock that [`Cluster::start`] lists.
 pub(crate) fn hold(seconds: u32) -> Operation {
+    hold_with_key("hold", seconds)
+}
+
+fn hold_with_key(text: &str, seconds: u32) -> Operation {
     Operation::Basket(NewBasket {
-        key: key("hold"),
+        key: key(text),
         lines: vec![trade("k", "A", Side::Buy, 1).line()],
         account: None,
         is_account_implied: false,

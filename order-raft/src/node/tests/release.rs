@@ -17,9 +17,9 @@ use crate::state_machine::tests::shown::queries;
 
 const FIRST_ORDER: Outcome = Outcome::Accepted { number: 1, stock_version: 2 };
 
-fn cancel() -> Operation {
-    let action = BasketAction::Cancel;
-    Operation::OnBasket(BasketRequest { key: key("cancel"), id: 1, action, actor: Actor::Admin, lines: None })
+fn cancel(id: u64) -> Operation {
+    let (key, action) = (key(&format!("cancel-{id}")), BasketAction::Cancel);
+    Operation::OnBasket(BasketRequest { key, id, action, actor: Actor::Admin, lines: None })
 }
 
 impl Cluster {
@@ -60,7 +60,7 @@ async fn each_kind_of_decision_waits_for_the_release_of_its_entry() {
         (missing(), Some(not_found), true),
         (trade("first", "A", Side::Buy, 2).into(), None, false),
         (hold(3_600), Some(Outcome::Basket { id: 1 }), false),
-        (cancel(), Some(Outcome::Basket { id: 1 }), false),
+        (cancel(1), Some(Outcome::Basket { id: 1 }), false),
         (Operation::Return(give_back), Some(Outcome::Accepted { number: 2, stock_version: 5 }), false),
         (listing("C", 1).into(), Some(Outcome::Listed { stock_version: 1, shortfall: 0 }), false),
     ] {
@@ -79,7 +79,7 @@ async fn each_kind_of_decision_waits_for_the_release_of_its_entry() {
 #[tokio::test]
 async fn responses_without_disk_space_wait_for_the_release() {
     let cluster = Cluster::start(2).await;
-    cluster.write(vec![buy("first"), hold(3_600)]).await;
+    cluster.write(vec![buy("first"), hold(3_600), hold_with_key("second", 3_600)]).await;
     cluster.fill_disks(&[&cluster.followers[0], &cluster.followers[1]]).await;
     for (number, (operation, decision)) in (0..).zip([
         (buy("first"), Decision::Replayed(FIRST_ORDER)),
@@ -93,14 +93,30 @@ async fn responses_without_disk_space_wait_for_the_release() {
 
     // Ending a hold takes a separate entry, and the whole response waits for it.
     let index = cluster.state.applied_index() + 1;
-    let mut response = pin!(cluster.node.submit(vec![buy("new"), cancel(), buy("first")]));
+    let mut response = pin!(cluster.node.submit(vec![buy("new"), cancel(1), buy("first"), cancel(2)]));
     cluster.run_until_applied(index, response.as_mut()).await;
     cluster.release(index);
     let Submitted { log_index, decisions } = in_time(response).await.unwrap();
-    let [Decision::NoSpace, cancelled, Decision::Replayed(FIRST_ORDER)] = &decisions[..] else {
+    let [Decision::NoSpace, first, Decision::Replayed(FIRST_ORDER), second] = &decisions[..] else {
         panic!("{decisions:?}")
     };
-    assert_eq!((log_index, cancelled.outcome()), (index, Some(Outcome::Basket { id: 1 })));
+    assert_eq!(
+        (log_index, [first, second].map(Decision::outcome)),
+        (index, [1, 2].map(|id| Some(Outcome::Basket { id })))
+    );
+}
+
+#[tokio::test]
+async fn the_end_of_a_hold_on_full_disks_is_unknown_and_not_refused_if_the_leader_is_deposed() {
+    let cluster = Cluster::start(0).await;
+    let index = cluster.write(vec![hold(3_600)]).await.log_index;
+    cluster.release(index);
+    let mut response = pin!(cluster.node.submit_without_space(vec![cancel(1)]));
+    cluster.run_until_applied(index + 1, response.as_mut()).await;
+    cluster.depose().await;
+    let error = in_time(response).await.unwrap_err();
+    assert_eq!((error.kind, error.outcome), (ErrorKind::OutcomeUnknown, Some(CommitStatus::Unknown)));
+    assert!(error.message.contains("the leader changed"), "{error}");
 }
 
 /// Ending the hold writes no entry here, so the proposer does not delay the response.
@@ -112,7 +128,7 @@ async fn a_retry_waits_for_the_release_if_the_end_of_a_hold_beside_it_finds_no_r
         *follower.condition.room.lock() = Room::Exhausted;
     }
     wait_until("the leader knows that no room is left", || cluster.node.view.is_exhausted()).await;
-    let response = cluster.waits_for(log_index, cluster.node.submit(vec![cancel(), buy("first")])).await;
+    let response = cluster.waits_for(log_index, cluster.node.submit(vec![cancel(1), buy("first")])).await;
     assert_eq!(
         response,
         Ok(Submitted { log_index, decisions: vec![Decision::NoSpace, Decision::Replayed(FIRST_ORDER)] })

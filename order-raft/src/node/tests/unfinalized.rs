@@ -43,6 +43,10 @@ async fn a_count_overwrites_no_sale_and_retries_keep_their_outcomes() {
     assert!(matches!(decisions[2], Decision::Ordered { number: 2, .. }), "{decisions:?}");
     assert_eq!(decisions[..2], [Replayed(counted), Fresh(rejected)]);
     assert_eq!(submit(&cluster, vec![count("late", 10)]).await, [Replayed(rejected)]);
+
+    let decisions = submit(&cluster, vec![buy(3), count("second", 10), count("third", 10)]).await;
+    let rejected = Outcome::Rejected(Rejection::StockChanged { version: 5 });
+    assert_eq!(decisions[1..], [Fresh(rejected), Fresh(rejected)], "wherever they are in their call");
     assert_eq!(cluster.state.cluster_version(), FIRST);
 }
 
