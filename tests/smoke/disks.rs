@@ -66,7 +66,10 @@ async fn a_command_succeeds_only_if_its_backup_or_its_keys_have_reached_the_disk
     ends("backup saved", 0, "")?;
     ensure!(shim.is_durable(NAME, &directory.join("saved"))?, "a power failure would take the backup");
 
-    ends("certs init", 0, "")?;
+    for line in ["certs init", "certs renew"] {
+        ends(line, 0, "")?;
+        ensure!(shim.is_durable(NAME, &directory.join("certs/frontend.key"))?, "{line}: a power failure would undo it");
+    }
     let read_key = || fs::read(directory.join("certs/frontend.key"));
     let key = read_key()?;
     shim.fail_syncs(NAME, true)?;

@@ -2,6 +2,7 @@
 //! half-written replacement, and a failed write leaves the existing files unchanged.
 
 use std::{
+    collections::BTreeSet,
     fs::{self, DirBuilder, File, OpenOptions, TryLockError},
     io::Write as _,
     os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, chown},
@@ -104,7 +105,17 @@ pub(crate) fn create(dir: &Path, files: &[NewFile]) -> Result<()> {
             return Err(error);
         }
     }
-    Ok(())
+    sync_directories(files.iter().map(|file| file.path.as_path()))
+}
+
+/// Makes the names of these files survive a power failure.
+fn sync_directories<'a>(files: impl Iterator<Item = &'a Path>) -> Result<()> {
+    let directories: BTreeSet<&Path> = files.filter_map(Path::parent).collect();
+    directories.into_iter().try_for_each(|directory| {
+        // The `.` names the directory of a bare file name.
+        let synced = File::open(Path::new(".").join(directory)).and_then(|opened| opened.sync_all());
+        synced.with_context(|| format!("cannot sync {}", directory.display()))
+    })
 }
 
 /// Creates or replaces files. Writes all of them to temporary files before it replaces the first. Those have fixed
@@ -128,7 +139,8 @@ pub(crate) fn replace(files: &[NewFile]) -> Result<()> {
             fs::rename(draft, target).with_context(|| format!("cannot write {}", target.display()))
         })
     });
-    replaced.inspect_err(|_| remove(drafts.iter().map(PathBuf::as_path)))
+    replaced.inspect_err(|_| remove(drafts.iter().map(PathBuf::as_path)))?;
+    sync_directories(targets.iter().map(PathBuf::as_path))
 }
 
 /// Gives the temporary file `draft` the owner, group and permissions of the file that it will replace. Otherwise, after
