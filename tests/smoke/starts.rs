@@ -53,6 +53,23 @@ fn a_public_address_needs_tls() -> Result<()> {
 }
 
 #[test]
+fn the_peer_and_admin_listeners_of_a_replica_need_tls_on_a_public_address_too() -> Result<()> {
+    let cluster = Cluster::prepare("")?;
+    // A replica that accepts the address then fails because of this file, instead of running forever.
+    fs::write(cluster.data(Name::Replica(1)), "")?;
+    for (flag, listener) in [("--peers", "peer"), ("--admin", "admin")] {
+        let (binary_name, mut arguments) = cluster.arguments(Name::Replica(1));
+        arguments.extend([flag.to_owned(), "0.0.0.0:0".to_owned()]);
+        let error = refusal(binary_name, &arguments)?;
+        ensure!(
+            error.contains(&format!("{listener} listener cannot listen")) && error.contains("without TLS"),
+            "{error}"
+        );
+    }
+    Ok(())
+}
+
+#[test]
 fn a_broken_configuration_is_named() -> Result<()> {
     for name in ALL {
         let cluster = Cluster::prepare("")?;
