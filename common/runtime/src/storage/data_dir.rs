@@ -276,6 +276,20 @@ mod tests {
         assert_eq!(syncs, [["draft", "new", "old"], ["directory", "", "new"]]);
     }
 
+    #[test]
+    fn a_write_fails_if_its_content_or_its_directory_cannot_be_synced() {
+        for (is_directory, content) in [(false, "old"), (true, "new")] {
+            let directory = tempfile::tempdir().unwrap();
+            let path = directory.path().join("file");
+            fs::write(&path, "old").unwrap();
+            let result = write_with_sync(&path, b"new", |synced| {
+                if synced.metadata()?.is_dir() == is_directory { Err(std::io::Error::other("EIO")) } else { Ok(()) }
+            });
+            assert_eq!(result.unwrap_err().to_string(), "EIO");
+            assert_eq!((&*fs::read_to_string(&path).unwrap(), draft_of(&path).exists()), (content, false));
+        }
+    }
+
     fn mode(path: &Path) -> u32 {
         fs::metadata(path).unwrap().permissions().mode() & 0o777
     }
