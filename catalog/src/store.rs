@@ -326,4 +326,21 @@ mod tests {
         assert!(message.contains("'A'") && message.contains("remove the catalog's data directory"), "{message}");
         assert!(message.contains(&directory.path().display().to_string()), "{message}");
     }
+
+    #[test]
+    fn a_corrupt_file_is_an_error_and_not_the_end_of_the_stocks() {
+        let directory = tempfile::tempdir().unwrap();
+        let (store, _) = RocksStore::open(directory.path()).unwrap();
+        store.write(&"c1".parse().unwrap(), &change(5, StockUpdate::Changed(vec![stock("A", 1)]))).unwrap();
+        store.flush().unwrap();
+        store.db.flush_cf(store.family(STOCKS)).unwrap();
+        let table = store.db.live_files().unwrap().into_iter().find(|file| file.column_family_name == STOCKS).unwrap();
+        drop(store);
+        let file = directory.path().join(table.name.trim_start_matches('/'));
+        let mut bytes = std::fs::read(&file).unwrap();
+        bytes[0] ^= 1;
+        std::fs::write(file, bytes).unwrap();
+        let message = RocksStore::open(directory.path()).err().expect("a corrupt file").to_string();
+        assert!(message.starts_with("cannot read the catalog's data") && message.contains("checksum"), "{message}");
+    }
 }
