@@ -40,6 +40,33 @@ async fn a_stopped_log_is_complete_until_it_loses_a_synced_entry() {
     assert!(!LogStore::is_complete(&path(&directory)));
 }
 
+/// Otherwise their loss would go unnoticed.
+#[tokio::test]
+async fn the_sync_mark_covers_the_entries_from_before_a_restart_and_the_term_of_a_leader() {
+    let directory = TempDir::new().unwrap();
+    append(&mut open(&directory), [blank(1, 0)]).await;
+    let mut log = open(&directory);
+    log.save_vote(&Vote::new_committed(3, RaftId::initial(2))).await.unwrap();
+    assert_eq!(SyncMark::read(&path(&directory)).unwrap(), Some(SyncMark { term: 3, last: Some(log_id(1, 0)) }));
+}
+
+#[tokio::test]
+async fn a_crash_at_any_byte_of_a_purge_leaves_a_complete_log() {
+    let directory = TempDir::new().unwrap();
+    let mut log = open(&directory);
+    append(&mut log, (0..3).map(|index| blank(1, index))).await;
+    let file = write_ahead_log(&directory);
+    let synced = records_in(&file).len();
+    log.purge(log_id(1, 1)).await.unwrap();
+    log.close().await.unwrap();
+    let records = records_in(&file);
+    assert!(records.len() > synced);
+    for end in synced..=records.len() {
+        fs::write(&file, &records[..end]).unwrap();
+        assert!(LogStore::is_complete(&path(&directory)), "after {} bytes", end - synced);
+    }
+}
+
 #[tokio::test]
 async fn a_log_that_has_purged_all_its_entries_still_ends_with_the_last_one() {
     let directory = TempDir::new().unwrap();
