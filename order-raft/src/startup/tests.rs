@@ -20,6 +20,7 @@ use bazaar_runtime::{
     link::Dialer,
     security::tls::{Connector, Identity as Process},
     serve,
+    storage::data_dir::DataDir,
 };
 use futures::future::{join, join_all};
 use serde_json::json;
@@ -39,7 +40,9 @@ use crate::{
     metrics::tests::Gauges,
     node::tests::{WAIT_MAX, in_time},
     raft::{
-        data_dir::{LOG_DIRECTORY, Part, REPLACEMENT_DIRECTORY, SYNC_MARK_FILE, copies, record_fault},
+        data_dir::{
+            DATA_FORMAT, DATA_KIND, LOG_DIRECTORY, Part, REPLACEMENT_DIRECTORY, SYNC_MARK_FILE, copies, record_fault,
+        },
         events::Events,
         fault::{Fault, FaultKind},
         log_store::{
@@ -181,6 +184,17 @@ async fn a_replica_gives_up_a_corrupt_log_and_also_a_state_that_may_be_of_anothe
         let directory = replica.data.join("corrupt-1").display().to_string();
         assert_eq!((event.term, event.details), (0, EventDetails::SetAside { directory, reason: "why".into() }));
     }
+}
+
+#[tokio::test]
+async fn a_replica_keeps_its_state_if_an_interrupted_repair_has_moved_the_files_that_name_its_cluster() {
+    let (replica, state) = Starting::member(Some("ours")).await;
+    let aside = replica.data.join("corrupt-1");
+    fs::create_dir(&aside).unwrap();
+    DataDir::write_marker(&aside, DATA_KIND, DATA_FORMAT).unwrap();
+    Part::Log.files().iter().for_each(|name| fs::rename(replica.data.join(name), aside.join(name)).unwrap());
+    let kept = in_time(replica.corrupt().replace_log(&Fault::corrupt("why"), Ok(state))).await.unwrap();
+    assert_eq!((kept.is_some(), replica.set_aside(), copies(&replica.data)), (true, vec![LOG_DIRECTORY], 1));
 }
 
 #[tokio::test]

@@ -242,9 +242,12 @@ async fn a_switched_replica_has_the_backups_state_and_an_empty_log_after_it() {
 
 #[test]
 fn an_interrupted_switch_continues_and_keeps_every_old_file() {
-    let old = ["CORRUPT", "corrupt-1", "events.jsonl", "identity.json", "raft", "snapshots", "state", "synced"];
-    // A directory in the place of a file makes a step fail: moving an old file, and then recording the result.
-    for obstacle in ["before-restored-2/state", "switched.json"] {
+    let in_use = ["events.jsonl", "identity.json", "raft", "snapshots", "state", "synced"];
+    let of_repairs = ["CORRUPT", "CORRUPT_STATE", "DIVERGED", "corrupt-1", "corrupt-3", "replacement"];
+    let old = [in_use, of_repairs].concat();
+    // A directory in the place of a file makes a step fail: moving an old file, writing the last new one, and recording
+    // the result.
+    for obstacle in ["before-restored-2/state", "identity.new", "switched.json"] {
         let backup = Backup::take();
         let root = backup.data();
         let aside = backup.data().join("before-restored-2");
@@ -256,7 +259,7 @@ fn an_interrupted_switch_continues_and_keeps_every_old_file() {
         let expected = if blocked.starts_with(&aside) {
             format!("cannot rename {} to {}", root.join("state").display(), blocked.display())
         } else {
-            format!("cannot write {}", blocked.display())
+            format!("cannot write {}", blocked.with_extension("json").display())
         };
         assert_eq!(switch::finish(&root, 1).unwrap_err().to_string(), expected);
         fs::remove_dir(root.join(obstacle)).unwrap();
