@@ -29,6 +29,22 @@ fn orders_are_certain_up_to_the_commit_index_and_only_in_its_term() {
     let recovered = disks.recover(&[&deposed, &elected]).unwrap();
     assert_eq!((recovered.committed_orders, recovered.orders), (0, 3));
     assert_eq!((recovered.complete, recovered.lost_through), (false, Some(position(log_id(2, 6)))));
+
+    // The elected leader's entry 6 follows its own entry 5, not that of the deposed one.
+    let recovered = disks.recover(&[&disks.replica(1, &common.buys(1, 4)), &elected]).unwrap();
+    assert_eq!((recovered.index, recovered.lost_through), (5, Some(position(log_id(2, 6)))));
+}
+
+#[test]
+fn entries_that_only_an_unusable_state_has_are_reported_as_lost() {
+    let disks = Disks::new();
+    let early = Log::new().buys(1, 2);
+    let spoiled = disks.purged(1, &early.buys(1, 1), 4);
+    spoil_digest(&spoiled);
+    fs::remove_dir_all(spoiled.join(LOG_DIRECTORY)).unwrap();
+    fs::remove_file(spoiled.join("synced")).unwrap();
+    let recovered = disks.recover(&[&spoiled, &disks.replica(2, &early)]).unwrap();
+    assert_eq!((recovered.orders, recovered.lost_through), (2, Some(position(log_id(1, 4)))));
 }
 
 #[test]

@@ -242,6 +242,19 @@ fn only_a_majority_of_the_newest_voters_proves_that_nothing_is_missing() {
 }
 
 #[test]
+fn neither_a_copied_log_nor_that_of_a_diverged_replica_completes_a_majority() {
+    let disks = Disks::new();
+    let log = Log::new().buys(1, 2);
+    let [one, copied, diverged] = [1, 1, 3].map(|id| disks.replica(id, &log));
+    Identity::create_restored(&copied, RaftId::initial(2), "old".parse().unwrap()).unwrap();
+    fs::write(diverged.join("DIVERGED"), "other orders").unwrap();
+    let recovered = disks.recover(&[&one, &copied, &diverged]).unwrap();
+    let sources = Vec::from_iter(recovered.sources.iter().map(|it| (it.replica, it.corruption.as_deref())));
+    assert_eq!(sources, [(Some(1), None), (Some(1), None), (Some(3), Some("other orders"))]);
+    assert_eq!((recovered.complete, recovered.unread_voters), (false, [2, 3].into()));
+}
+
+#[test]
 fn files_that_were_set_aside_are_mentioned_and_count_as_corrupt() {
     let disks = Disks::new();
     let log = Log::new().buys(1, 2);
@@ -266,8 +279,14 @@ fn running_replicas_other_clusters_and_different_orders_are_refused() {
     let other = disks.write("other", RaftId::initial(2), &log, None);
     let clusters = format!("{} belongs to cluster old, but {} to cluster other", one.display(), other.display());
     disks.refuses(&[&one, &other], &clusters);
+    disks.refuses(&[&one, &one, &other], &clusters);
+    // The log says whose entries it holds.
+    Identity::create_restored(&other, RaftId::initial(2), "old".parse().unwrap()).unwrap();
+    disks.refuses(&[&one, &other], &clusters);
     let different = disks.purged(2, &Log::new().buys(2, 2), 3);
     disks.refuses(&[&one, &different], "hold different orders");
+    let before_they_diverged = disks.purged(3, &Log::new(), 1);
+    disks.refuses(&[&one, &different, &before_they_diverged], "hold different orders");
     // Without their checkpoints, there is only one pair of states to compare.
     [&one, &different].iter().for_each(|data| fs::remove_dir_all(data.join("snapshots")).unwrap());
     let [newer, older] = [&different, &one].map(|data| data.join("state/generation-1"));
