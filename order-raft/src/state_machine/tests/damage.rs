@@ -5,11 +5,11 @@ use std::{
     sync::atomic::{AtomicBool, Ordering},
 };
 
-use bazaar_protocol::query::BasketById;
+use bazaar_protocol::query::{BasketById, OrdersAfter};
 use bazaar_shop::feed::Progress;
 
 use super::{shop::Shop, *};
-use crate::state_machine::families::{ORDERS, OUTCOMES, ROWS, STOCKS};
+use crate::state_machine::families::{FAMILIES, ORDERS, OUTCOMES, ROWS, STOCKS};
 
 /// Overwrites the start of each table file of a column family.
 fn corrupt(db: &StateDb, family: &str) {
@@ -32,6 +32,66 @@ fn corrupt_old_rows_start_a_repair_and_corrupt_stocks_stop_the_replica() {
         let expected = if family == STOCKS { (None, Some(fault)) } else { (Some(fault), None) };
         assert_eq!((shop.state.old_corruption(), shop.state.fault()), expected, "{family}");
     }
+}
+
+#[test]
+fn a_corrupt_block_of_any_family_fails_a_verification_and_a_copy() {
+    let shop = Shop::new();
+    shop.trade(Side::Buy, 1).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    for family in FAMILIES {
+        let path = directory.path().join(family);
+        shop.state.flush_db().unwrap().copy_rows(&path).unwrap();
+        let db = StateDb::open_read_only(&path).unwrap();
+        corrupt(&db, family);
+        for result in [StateDb::verify(&path), db.copy_rows(&path.with_extension("copy"))] {
+            assert_eq!(result.map_err(|fault| fault.kind), Err(FaultKind::Corrupt), "{family}");
+        }
+    }
+}
+
+#[test]
+fn a_corrupt_block_is_neither_the_end_of_a_scan_nor_an_absent_record() {
+    type Read = fn(&Arc<ReplicatedState>) -> Result<(), Fault>;
+    fn buy(key: &str) -> Operation {
+        Trade { account: "ann".parse().ok(), ..trade(key, "A", Side::Buy, 1) }.into()
+    }
+    let reads: [(&str, &str, Read); 7] = [
+        (ORDERS, "a page of orders", |state| state.read(&OrdersAfter { after: 0, limit: 9 }.into()).map(drop)),
+        (ORDERS, "a digest", |state| state.current_db().digest_at(1).map(drop)),
+        (OUTCOMES, "a batch of retries", |state| state.decide_without_log(&[buy("a"), buy("b")]).map(drop)),
+        (ROWS, "a page of positions", |state| {
+            state.read(&PositionsOf { account: "ann".parse().unwrap(), after: None, limit: 9 }.into()).map(drop)
+        }),
+        (ROWS, "the holds at a start", |state| state.current_db().load().map(drop)),
+        (ROWS, "a basket", |state| state.read(&BasketById(1).into()).map(drop)),
+        // This stops the replica, so it comes last.
+        (ROWS, "a trade", |state| apply_now(state, &entry(4, &Command::new(vec![buy("c")]))).map(drop)),
+    ];
+    for reads in reads.chunk_by(|one, next| one.0 == next.0) {
+        let shop = Shop::new();
+        assert_eq!(shop.hold(1), 1);
+        shop.apply(vec![buy("a"), buy("b")]);
+        shop.state.save().unwrap();
+        corrupt(&shop.state.current_db(), reads[0].0);
+        for (_, what, read) in reads {
+            assert_eq!(read(&shop.state).map_err(|fault| fault.kind), Err(FaultKind::Corrupt), "{what}");
+        }
+    }
+}
+
+#[test]
+fn corrupt_stocks_stop_the_replica_also_after_it_has_installed_a_snapshot() {
+    let [(_leaders, leader), (directory, state)] = [open(), open()];
+    apply(&leader, 1, &listed());
+    let snapshot = directory.path().join("received");
+    leader.flush_db().unwrap().checkpoint(&snapshot).unwrap();
+    state.install(&snapshot, Some(log_id(1))).unwrap();
+    let db = state.current_db();
+    db.db().put_cf(db.family(STOCKS), b"C", b"").unwrap();
+    let fault = state.inventory().unwrap_err();
+    assert!(fault.message.contains("(stocks)"), "{fault}");
+    assert_eq!(state.fault(), Some(fault));
 }
 
 #[test]
@@ -97,7 +157,7 @@ fn apply_reads_a_row_again_that_could_not_be_loaded() {
 }
 
 #[test]
-fn only_a_state_with_the_same_orders_that_is_not_older_supplies_rows_and_a_newer_one_no_stocks() {
+fn only_a_state_with_the_same_orders_that_is_not_older_supplies_rows_and_a_newer_one_none_that_change() {
     let directory = tempfile::tempdir().unwrap();
     let copy_of = |state: &ReplicatedState, name: &str| {
         let path = directory.path().join(name);
@@ -118,7 +178,7 @@ fn only_a_state_with_the_same_orders_that_is_not_older_supplies_rows_and_a_newer
     buy(&diverged, 3, 999);
     state.extend_index().unwrap();
     let [same, diverged] = [copy_of(&state, "same"), copy_of(&diverged, "diverged")];
-    let bases = [ORDERS, OUTCOMES, STOCKS].map(|family| (family, copy_of(&state, family)));
+    let bases = [ORDERS, OUTCOMES, STOCKS, ROWS].map(|family| (family, copy_of(&state, family)));
     buy(&state, 4, 1);
     let newer = copy_of(&state, "newer");
 
@@ -134,6 +194,19 @@ fn only_a_state_with_the_same_orders_that_is_not_older_supplies_rows_and_a_newer
         };
         let [intact, failed] = [Ok(same.dump().unwrap()), Err(Some(FaultKind::Corrupt))];
         assert!(assemble(&[&older, &diverged, &same]) == intact, "{family}");
-        assert!(assemble(&[&older, &diverged, &newer]) == if family == STOCKS { failed } else { intact }, "{family}");
+        let expected = if [STOCKS, ROWS].contains(&family) { failed } else { intact };
+        assert!(assemble(&[&older, &diverged, &newer]) == expected, "{family}");
     }
+}
+
+/// Without it, its key could trade a second time.
+#[test]
+fn a_salvage_keeps_an_outcome_that_it_cannot_decode() {
+    let (directory, state) = open();
+    apply(&state, 1, &listed());
+    let db = state.flush_db().unwrap();
+    db.db().put_cf(db.family(OUTCOMES), key("k").stored().to_bytes(), b"\xff").unwrap();
+    let copy = StateDb::open(&directory.path().join("copy"), Faults::new(None)).unwrap();
+    salvage::assemble(&db, &[], &copy).unwrap();
+    assert_eq!(copy.dump().unwrap(), db.dump().unwrap());
 }

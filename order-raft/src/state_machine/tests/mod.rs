@@ -10,6 +10,7 @@ mod events;
 mod layout;
 mod limits;
 mod queries;
+mod races;
 mod shop;
 pub(crate) mod shown;
 mod storage;

@@ -124,6 +124,16 @@ fn a_killed_replica_has_everything_up_to_its_newest_checkpoint() {
     assert_eq!(restarted.flush_db().unwrap().dump().unwrap(), rows);
 }
 
+/// A restore ends its switch while the database is still open.
+#[test]
+fn a_killed_replica_has_the_position_and_the_basket_id_that_a_restore_has_set() {
+    let (_directory, state) = open();
+    let position = LastApplied { last_applied: Some(log_id(7)), ..LastApplied::default() };
+    state.current_db().bootstrap_at(&position, 9_000).unwrap();
+    let (_copy, restarted) = killed(&state.generations.current().unwrap());
+    assert_eq!((restarted.position(), restarted.inner().state.last_basket), (position, 9_000));
+}
+
 /// Reads could otherwise miss orders that were acknowledged but not written yet.
 #[test]
 fn nothing_can_be_read_after_a_failed_apply() {
@@ -385,31 +395,38 @@ fn copy_directory(from: &Path, to: &Path) {
 
 #[test]
 fn a_snapshot_does_not_replace_orders_that_it_lacks() {
-    let [(directory, leader), (other, observer)] = [open(), open()];
-    for (state, key) in [(&leader, "new"), (&observer, "forgotten")] {
-        apply(state, 1, &listed());
-        apply(state, 2, &Command::new(vec![trade(key, "A", Side::Buy, 1)]));
+    // The leader rejects a buy of 999, and then has no order at all.
+    for (leaders_quantity, is_written) in [(1, true), (1, false), (999, true)] {
+        let [(directory, leader), (other, observer)] = [open(), open()];
+        for (state, key, quantity) in [(&leader, "new", leaders_quantity), (&observer, "forgotten", 1)] {
+            apply(state, 1, &listed());
+            apply(state, 2, &Command::new(vec![trade(key, "A", Side::Buy, quantity)]));
+        }
+        apply(&leader, 3, &listed());
+        let snapshot = directory.path().join("sent");
+        let before = observer.summary();
+        if is_written {
+            observer.flush_db().unwrap();
+        }
+        leader.flush_db().unwrap().checkpoint(&snapshot).unwrap();
+        let error = observer.install(&snapshot, Some(log_id(3))).unwrap_err();
+        let fault = Fault::within(&error).unwrap();
+        assert_fault(
+            &fault,
+            FaultKind::Diverged,
+            "its orders differ from the majority's (in the leader's snapshot); it has 1 order",
+        );
+        assert!(!fault.message.ends_with("orders"), "{fault}");
+        assert_eq!((observer.fault(), observer.summary()), (Some(fault), before.clone()));
+        // A recovery would refuse a directory with two states that differ.
+        assert_eq!(stored_states(other.path()), [observer.generations.current().unwrap()]);
+        // The check comes before the switch, so a restart finds the old state too. Unwritten orders are in the log.
+        if is_written {
+            observer.save().unwrap();
+            drop(observer);
+            assert_eq!(ReplicatedState::open(other.path()).unwrap().summary(), before);
+        }
     }
-    apply(&leader, 3, &listed());
-    let snapshot = directory.path().join("sent");
-    let before = observer.summary();
-    observer.flush_db().unwrap();
-    leader.flush_db().unwrap().checkpoint(&snapshot).unwrap();
-    let error = observer.install(&snapshot, Some(log_id(3))).unwrap_err();
-    let fault = Fault::within(&error).unwrap();
-    assert_fault(
-        &fault,
-        FaultKind::Diverged,
-        "its orders differ from the majority's (in the leader's snapshot); it has 1 order",
-    );
-    assert!(!fault.message.ends_with("orders"), "{fault}");
-    assert_eq!((observer.fault(), observer.summary()), (Some(fault), before.clone()));
-    // A recovery would refuse a directory with two states that differ.
-    assert_eq!(stored_states(other.path()), [observer.generations.current().unwrap()]);
-    // The check comes before the switch, so a restart finds the old state too.
-    observer.save().unwrap();
-    drop(observer);
-    assert_eq!(ReplicatedState::open(other.path()).unwrap().summary(), before);
 }
 
 #[test]
