@@ -11,6 +11,7 @@ mod crashes;
 mod defaults;
 mod deploy;
 mod disks;
+mod durability;
 mod formats;
 mod guides;
 mod journal;

@@ -45,7 +45,7 @@ pub(crate) enum Writes {
 
 /// A system call, or a family of them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum FileCall {
+pub enum FileCall {
     Open = 1,
     Read,
     Write,
@@ -113,13 +113,7 @@ impl Shim {
     }
 
     /// Of the calls for files whose paths contain `text`, the one after this many `successes` fails.
-    pub(crate) fn fail_once(
-        &self,
-        process: impl Display + Copy,
-        call: FileCall,
-        text: &str,
-        successes: i64,
-    ) -> Result<()> {
+    pub fn fail_once(&self, process: impl Display + Copy, call: FileCall, text: &str, successes: i64) -> Result<()> {
         self.select_files(process, text)?;
         self.set_word(process, SUCCESSES, successes)?;
         self.set_word(process, FAILING_CALL, call as i64)

@@ -23,8 +23,8 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use rand::rngs::StdRng;
 
-pub use self::disk::Reads;
-pub(crate) use self::disk::{Effect, FileCall, Writes};
+pub(crate) use self::disk::{Effect, Writes};
+pub use self::disk::{FileCall, Reads};
 pub use self::power::{Lost, files, is_write_ahead, used_length};
 
 const LIBRARY: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/shim.so"));
@@ -129,6 +129,11 @@ impl Shim {
     /// How many syncs of a process were delayed.
     pub fn slow_sync_count(&self, process: impl Display + Copy) -> Result<usize> {
         Ok(self.sync_records(process)?.lines().filter(|line| line.ends_with(power::SLOW)).count())
+    }
+
+    /// How many syncs of a process came before the one that made the name of `path` durable. Fails if there was none.
+    pub fn syncs_before_name(&self, process: impl Display + Copy, path: &Path) -> Result<usize> {
+        power::syncs_before_name(&self.sync_records(process)?, path)
     }
 
     fn sync_records(&self, process: impl Display + Copy) -> Result<String> {

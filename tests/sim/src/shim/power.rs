@@ -165,6 +165,16 @@ pub(super) fn records_of(data: &Path) -> Result<String> {
     Ok(format!("{} {DIRECTORY}{names}\n{below}", identity(&metadata)))
 }
 
+/// The number of `records` before the first sync of the parent of `path` in which it had that name, for whichever file.
+pub(super) fn syncs_before_name(records: &str, path: &Path) -> Result<usize> {
+    let (parent, name) = path.parent().zip(path.file_name()).context("expected an absolute path")?;
+    let start = format!("{} {DIRECTORY}", identity(&parent.metadata()?));
+    let has_name = |line: &str| {
+        line.strip_prefix(&start).and_then(parse_names).is_some_and(|it| it.contains_key(&*name.to_string_lossy()))
+    };
+    records.lines().position(has_name).with_context(|| format!("the name {} was never synced", path.display()))
+}
+
 impl Synced {
     /// Parses the records. Later ones replace earlier ones. After a failed sync nothing more of that file counts, since it
     /// would have a gap.
