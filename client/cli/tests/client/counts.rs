@@ -278,6 +278,30 @@ async fn an_undated_quantity_of_a_traded_stock_is_never_imported() {
 }
 
 #[tokio::test]
+async fn the_command_that_ignores_the_quantities_works_for_a_file_with_a_new_stock() {
+    let server = Canned::start().await;
+    let file = "name,price,quantity\nlamp,2,13\nmug,1,4\n";
+    has_stocks(&server, &[traded("lamp")], &[]);
+    let refused = text(&server.run_with(&format!("{IMPORT} --update"), file).await.stderr);
+    let (suggested, _) = refused.split_once("run: ").unwrap().1.split_once(" --url ").unwrap();
+    let (_, flags) = suggested.split_once("stocks import - ").unwrap();
+
+    has_stocks(&server, &[traded("lamp")], &[]);
+    server.data("POST /admin/stocks/batch", json!([receipt("lamp", 0)]));
+    let output = server.run_with(&format!("{IMPORT} {flags}"), file).await;
+    ended(&output, 0, "");
+    let expected = "lamp: price 1.00 -> 2.00\nupdated 1 stock (lamp)\nnew, and not added: 1 stock (mug)\n\
+        to add new stocks, import the file with its quantities and without --update\n";
+    assert_eq!(text(&output.stdout), expected);
+    assert_eq!(server.change().body["changes"].as_array().unwrap().len(), 1);
+
+    // If nobody has asked to ignore the quantities, the row is a mistake.
+    has_stocks(&server, &[traded("lamp")], &[]);
+    let output = server.run_with(&format!("{IMPORT} --update"), "name,price\nlamp,2\nmug,1\n").await;
+    ended(&output, 2, "mug: a new stock needs a price and a quantity");
+}
+
+#[tokio::test]
 async fn a_stock_that_somebody_else_has_added_meanwhile_fails_only_an_update() {
     let server = Canned::start().await;
     has_stocks(&server, &[], &[]);

@@ -65,8 +65,8 @@ With --update, existing stocks need only a name. Missing columns and empty cells
 maximum. The quantity is the number of units on hand, including held units but excluding sold units awaiting \
 shipment. An on_hand column, if present, is used as the quantity. A different quantity for a stock that has been traded needs \
 --counted-at; the sales and returns after that time are applied to it, so a second run changes nothing. \
-'--column quantity=' updates everything but the quantities. A stock that someone else recounts concurrently is \
-reported and left unchanged, and the exit code is 5.";
+'--column quantity=' updates everything but the quantities, and skips new stocks. A stock that someone else recounts \
+concurrently is reported and left unchanged, and the exit code is 5.";
 
 #[derive(Debug, Args)]
 pub(super) struct ImportArgs {
@@ -134,6 +134,7 @@ pub(super) async fn run(context: &Context, args: &ImportArgs) -> Result<()> {
         removed: removed.iter().map(|stock| stock.name).collect(),
         stocks: listed.into_iter().chain(removed).map(|stock| (stock.name, stock)).collect::<HashMap<_, _>>(),
         movements: None,
+        skips_new: args.ignores_quantities(),
     };
     if let Some(moment) = args.counted_at {
         existing.movements = Some(count::movements(context, moment, &existing.stocks, cluster.as_ref()).await?);
@@ -201,6 +202,10 @@ pub(super) async fn run(context: &Context, args: &ImportArgs) -> Result<()> {
 }
 
 impl ImportArgs {
+    fn ignores_quantities(&self) -> bool {
+        self.column.iter().any(|(field, column)| field == "quantity" && column.is_empty())
+    }
+
     /// The command that updates everything in this file but the quantities.
     fn without_quantities(&self) -> String {
         let file = if self.file == Path::new("-") { "-".into() } else { hint::path_word(&self.file) };

@@ -29,6 +29,8 @@ pub(super) struct Existing {
     pub(super) removed: HashSet<StockName>,
     /// What has happened since `--counted-at`, if the user has passed that.
     pub(super) movements: Option<HashMap<StockName, Movement>>,
+    /// Whether the user has asked to ignore the quantities, without which no stock can be added.
+    pub(super) skips_new: bool,
 }
 
 impl Existing {
@@ -43,6 +45,10 @@ impl Existing {
                 return Ok(None);
             }
             Some(removed) => self.check_relisting(row, removed)?,
+            None if self.skips_new => {
+                report.skipped.push(name);
+                return Ok(None);
+            }
             None => name.check_listable()?,
         }
         let change = row.to_list().context("a new stock needs a price and a quantity")?;

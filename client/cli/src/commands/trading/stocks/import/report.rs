@@ -39,6 +39,8 @@ pub(super) struct ImportReport {
     pub(super) other_rules: Vec<StockName>,
     /// The removed stocks for which the file lacks a price or a quantity. They stay removed.
     pub(super) removed: Vec<StockName>,
+    /// The new stocks that were not added, because `--column quantity=` ignores their quantities.
+    pub(super) skipped: Vec<StockName>,
     /// Notes about the file, such as the columns that were ignored.
     notes: Vec<String>,
     /// The command that applies the file's prices and rules.
@@ -72,10 +74,14 @@ impl Report for ImportReport {
             ("different quantity in the file, not applied:", &self.other_quantities),
             ("max_quantity in the file, not applied:", &self.unapplied_max_quantities),
             ("different rules in the file, not applied:", &self.other_rules),
+            ("new, and not added:", &self.skipped),
         ] {
             if !stocks.is_empty() {
                 lines.push(format!("{what} {}", named(stocks)));
             }
+        }
+        if !self.skipped.is_empty() {
+            lines.push("to add new stocks, import the file with its quantities and without --update".into());
         }
         for &OtherPrice { name, price, price_in_file } in self.other_prices.iter().take(EXPLAINED_MAX) {
             let reprice = Listing::new(new_key(), name, ListingChange::Reprice { price: price_in_file });
