@@ -314,3 +314,21 @@ async fn a_stock_that_somebody_else_has_added_meanwhile_fails_only_an_update() {
     let output = server.run_with(IMPORT, "name,price,quantity\nlamp,1,1\nmug,1,1\npot,1,10\n").await;
     assert_eq!(text(&output.stdout), "added 1 stock (mug)\nalready listed and not changed: 2 stocks (lamp, pot)\n");
 }
+
+#[tokio::test]
+async fn the_export_of_a_stock_above_its_maximum_imports_back_but_cannot_add_it() {
+    let server = Canned::start().await;
+    let listed = [stock("lamp", json!({"trade_volume": 9, "max_quantity": 8}))];
+    has_stocks(&server, &listed, &[]);
+    let export = server.printed("stocks list --output csv").await;
+    for line in [&format!("{IMPORT} --update"), IMPORT] {
+        has_stocks(&server, &listed, &[]);
+        let output = server.run_with(line, &export).await;
+        ended(&output, 0, "");
+        assert_eq!(text(&output.stdout), "already listed and not changed: 1 stock (lamp)\n");
+
+        has_stocks(&server, &[], &[]);
+        ended(&server.run_with(line, &export).await, 2, "lamp: quantity limit exceeded");
+    }
+    assert!(server.requests("POST").is_empty());
+}

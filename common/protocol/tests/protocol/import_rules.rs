@@ -135,7 +135,7 @@ fn a_line_in_a_quoted_value_needs_more_evidence_to_be_a_row_between_commas_than_
 fn the_values_of_a_row_are_checked_in_order_and_against_each_other() {
     let with = |rows: &str| format!("name,price,quantity,max_quantity\n{rows}");
     assert_eq!(read(&with("A,$1,5,5\nB,$2,0,")), "A; B");
-    assert_error(&read(&with("A,1,6,5")), "line 2: the quantity of 6 exceeds max_quantity, which is 5");
+    assert_eq!(read(&with("A,1,6,5")), "A", "the stock may exist");
     assert_eq!(read_as(Purpose::Update, &with("A,1,6,5"), &[]), "A", "returns can exceed the maximum");
     assert_error(&read(&with("A,1,1,\nB")), "line 3: expected 4 values to match the header, got 1");
     assert_error(&read(&with("A,x,y,")), "decimals; line 2: column \"quantity\" has \"y\"");

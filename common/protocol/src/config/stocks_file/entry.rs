@@ -73,13 +73,6 @@ impl Entry {
         if faults.count > earlier_faults {
             return None;
         }
-        // Returns can leave an existing stock above its maximum, and its export must still be accepted.
-        if purpose == Purpose::Add
-            && let Some((quantity, max)) = quantity.zip(values.max_quantity.flatten())
-            && quantity > max
-        {
-            faults.add(self.line, format!("the quantity of {quantity} exceeds max_quantity, which is {max}"));
-        }
         values.quantity = quantity.map(|on_hand| QuantityChange::Count { on_hand, since: None });
         Some(Row { name: name?, values })
     }

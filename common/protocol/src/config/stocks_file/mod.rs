@@ -57,7 +57,7 @@ const LINES_SHOWN_MAX: usize = 20;
 /// The error lists the first faults with their line numbers. Anything that [`import_stocks`] would only mention in a
 /// note is an error here, because nobody may be watching when a server starts.
 pub fn parse_stocks(text: &str) -> Result<Vec<Listing>, ConfigError> {
-    let import = import_stocks(text, &[], Purpose::Add)?;
+    let import = read(text, &[], Purpose::Add, Row::check_maximum)?;
     if !import.notes.is_empty() {
         let fields = FIELDS.join(", ");
         let notes = import.notes.join("; ");
@@ -114,6 +114,16 @@ impl Row {
         self.values.open == Some(false)
     }
 
+    /// Fails if a new stock could not have this quantity.
+    fn check_maximum(&self) -> Result<(), String> {
+        match self.to_list() {
+            Some(ListingChange::List { quantity, max_quantity: Some(max), .. }) if quantity > max => {
+                Err(format!("the quantity of {quantity} exceeds max_quantity, which is {max}"))
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// The change that lists the stock; `None` if the price or the quantity is missing.
     pub fn to_list(&self) -> Option<ListingChange> {
         let Update { price, quantity, max_quantity, sellers, max_per_account, .. } = self.values;
@@ -154,6 +164,18 @@ impl Import {
 /// Like [`parse_stocks`], for a file exported by another application, which may have other columns and rows. `renamed`
 /// maps some of the [`FIELDS`] to column names. An empty column name means that the field is ignored.
 pub fn import_stocks(text: &str, renamed: &[(String, String)], purpose: Purpose) -> Result<Import, ConfigError> {
+    // Returns can leave a stock above its maximum, and its export must still be accepted. Only the caller knows which
+    // stocks are new, so it checks their maximums.
+    read(text, renamed, purpose, |_| Ok(()))
+}
+
+/// Reads a stocks file. An error of `check` is a fault on the line of that row.
+fn read(
+    text: &str,
+    renamed: &[(String, String)],
+    purpose: Purpose,
+    check: fn(&Row) -> Result<(), String>,
+) -> Result<Import, ConfigError> {
     let mut faults = Faults::default();
     let mut import = Import::default();
     let (entries, columns) = if toml::is_toml(text) {
@@ -179,6 +201,9 @@ pub fn import_stocks(text: &str, renamed: &[(String, String)], purpose: Purpose)
             }
             continue;
         };
+        if let Err(reason) = check(&row) {
+            faults.add(entry.line, reason);
+        }
         if let Some(earlier) = import.lines.insert(row.name, entry.line) {
             let cause = if names::has_exponent(row.name.as_str()) {
                 format!(", and {}", names::ROUNDED)
