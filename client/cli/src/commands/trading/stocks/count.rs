@@ -104,6 +104,8 @@ pub(super) async fn movements(
                 movement.traded += change.on_hand;
             } else {
                 movement.managed += change.on_hand;
+                // A count that confirms the number outdates ours too, but its event looks like that of a new price or
+                // rule, which does not. Only the service can reject that case.
                 movement.is_outdated |= change.on_hand != 0 || version == 1;
             }
         }
