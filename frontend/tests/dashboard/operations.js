@@ -130,7 +130,7 @@ test("a dialog sends what the user has changed, for the cluster and the version 
   for (const [opener, fields, path, body, cluster] of [
     [button(7, "return"), { "#return-quantity": "3", "#return-broken": true }, "/orders/7/returns", { quantity: 3, restock: false }, "first"],
     [button(7, "return"), {}, "/orders/7/returns", { restock: true }, "first"],
-    [manage, { "#manage-count": "0" }, "/admin/stocks", { ...set, on_hand: 0, since }, "first"],
+    [manage, { "#manage-count": "0", "#manage-counted": true }, "/admin/stocks", { ...set, on_hand: 0, since }, "first"],
     [manage, { "#manage-price": "2.5", "#manage-open": false }, "/admin/stocks", { ...set, price: 2.5, open: false }, "first"],
     [manage, {}],
     [change, { "#change-lines input": "0", "#change-minutes": "2" }, "/baskets/5/change", { lines: [pens], hold_seconds: 120 }],
@@ -180,4 +180,17 @@ test("a trade shows in the stock at once, unless the list has it already", async
     assert.equal(page.text("[data-key=Mug] td + td"), available);
   }
   assert.equal(new Set(keysOf(page)).size, 4);
+});
+
+test("a count is saved only if the user says that it was taken after the dialog opened", async () => {
+  const page = await open({ "/token": { data: { scopes: ["read", "manage"] } }, "POST /admin/stocks": failure(412, "stock_changed", "not_applied") });
+  for (const sent of [0, 1]) {
+    await page.click(button("Mug", "manage"));
+    await page.type("#manage-count", "99");
+    await page.click("#manage .primary");
+    assert.equal(page.posts.length, sent);
+    await page.click("#manage-counted");
+    await page.click("#manage .primary");
+    assert.deepEqual([page.posts.length, page.posts[sent].body.on_hand], [sent + 1, 99]);
+  }
 });

@@ -164,6 +164,7 @@ async fn a_manager_counts_and_closes_a_stock_and_a_hold_is_changed() -> Result<(
     page.wait_for_text("#stocks [data-key=S1]", "8 held").await?;
     page.click("[data-key=S1] [data-action=manage]").await?;
     page.click("#manage-open").await?;
+    page.click("#manage-counted").await?;
     page.send_keys("#manage-count", "3\u{e007}").await?;
     page.wait_for_text("#result.bad", "5 more are held than exist").await?;
     wait_for_buttons(page, "#stocks [data-key=S1]", "manage").await?;

@@ -301,6 +301,9 @@ function askForStockChange({ name, price, on_hand: onHand, open, version }) {
   const count = Object.assign(byId("manage-count"), { value: "", placeholder: onHand });
   const newPrice = Object.assign(byId("manage-price"), { value: "", placeholder: money(cents(price)) });
   const isOpen = Object.assign(byId("manage-open"), { checked: open });
+  // An earlier count would put the units that were sold since then on sale again.
+  const isCountNew = Object.assign(byId("manage-counted"), { checked: false, required: false });
+  count.oninput = () => void (isCountNew.required = count.value !== "");
   ask("manage", `Manage ${name}`, () => {
     const changes = {
       // What is sold while the dialog is open still counts.

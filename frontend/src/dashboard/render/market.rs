@@ -43,6 +43,8 @@ pub(super) fn view() -> Markup {
                         label { "On hand" input #manage-count type="number" min="0"; }
                         label { "Price" input #manage-price type="number" min="0" step="0.01"; }
                     }
+                    label { input #manage-counted type="checkbox"; " I counted after I opened this dialog" }
+                    p.note { "An earlier count would undo the sales since then. Enter it with " code { "bazaar stocks set NAME --on-hand N --counted-at TIME" } "." }
                     label { input #manage-open type="checkbox"; " Open for sale" }
                     div.buttons { button.primary value="save" { "Save" } button formnovalidate { "Close" } }
                 }
