@@ -194,3 +194,35 @@ test("a count is saved only if the user says that it was taken after the dialog 
     assert.deepEqual([page.posts.length, page.posts[sent].body.on_hand], [sent + 1, 99]);
   }
 });
+
+test("a dialog stays open and says so if another operation keeps it from sending", async () => {
+  for (const [id, css, path] of [
+    ["manage", "#manage-price", "/admin/stocks"],
+    ["return", "#return-quantity", "/orders/7/returns"],
+    ["change", "#change-minutes", "/baskets/5/change"],
+    ["change", "#change-lines input", "/baskets/5/change"],
+  ]) {
+    const first = pending();
+    const page = await open({
+      "/token": { data: { scopes: ["read", "trade", "manage"] } },
+      "/orders": { data: [order(7)] },
+      "/baskets": { data: [hold(5)] },
+      "/baskets/5": { data: hold(5) },
+      "/stocks/Mug": { data: stock("Mug") },
+      "POST /orders": first,
+    });
+    await page.click(BUY);
+    await page.click(`[data-action=${id}]`);
+    await page.type(css, "1");
+    for (const reason of [/^Nothing was sent: .* buying 1 Mug\. Try/, /^Nothing was sent: .* buying 1 Mug is unknown/]) {
+      await page.click(`#${id} .primary`);
+      assert.deepEqual([page.find(`#${id}`).open, page.posts.length], [true, 1]);
+      assert.match(page.text(`#${id}-note`), reason);
+      first.resolve(failure(503, "no_leader"));
+      await page.pass(0);
+    }
+    await page.click("#trade-forget");
+    await page.click(`#${id} .primary`);
+    assert.deepEqual([page.find(`#${id}`).open, page.posts.at(-1).path], [false, path]);
+  }
+});

@@ -108,6 +108,16 @@ function dropUndecided() {
   undecided = null;
 }
 
+// Why `submit` would not start an operation now, if there is a reason.
+export function obstacle() {
+  if (!sender) return "you are not signed in.";
+  if (isWaiting) return `the page is still ${undecided.doing}. Try again in a moment.`;
+  undecided ??= savedOperation();
+  if (!undecided) return;
+  showUndecided("try it again before you make another trade");
+  return `the outcome of ${undecided.doing} is unknown. Close this, and try that again first.`;
+}
+
 // No click starts an operation while another one waits or is undecided: the user most likely means that one. Returns
 // the error if this call has started an operation, and it was rejected.
 export async function submit(doing, path, body, headers) {

@@ -1,6 +1,6 @@
 // The Market view. It uses only the public API, so it shows and does exactly what the client's token permits.
 
-import { announce, call, may, sender, serverTimeMs, showResult, startOperations, submit } from "./api.js";
+import { announce, call, may, obstacle, sender, serverTimeMs, showResult, startOperations, submit } from "./api.js";
 import { byId, html, show } from "./dom.js";
 
 // Lists are polled instead of following the order stream. So a page costs the same however busy the cluster is,
@@ -277,10 +277,24 @@ function submitBasket(doing, holdSeconds) {
   });
 }
 
+// Closes a dialog and calls `send`. If that would send nothing, the dialog stays open and says why.
+function closeAndSend(id, send) {
+  const reason = obstacle();
+  byId(`${id}-note`).textContent = reason ? `Nothing was sent: ${reason}` : "";
+  if (reason) return;
+  byId(id).close();
+  send();
+}
+
 // Shows a dialog, and calls `send` if the user submits it with its first button.
 function ask(id, title, send) {
   byId(`${id}-title`).textContent = title;
-  byId(id).onsubmit = ({ submitter }) => void (submitter.value && send());
+  byId(`${id}-note`).textContent = "";
+  byId(id).onsubmit = (event) => {
+    if (!event.submitter.value) return;
+    event.preventDefault();
+    closeAndSend(id, send);
+  };
   byId(id).showModal();
 }
 
@@ -419,8 +433,8 @@ function askForHoldChange(hold, note = "") {
     const deadline = minutes.value ? { hold_seconds: minutes.valueAsNumber * 60 } : undefined;
     const choices = shown.map((stock, index) => ({ ...stock, wanted: inputs[index].valueAsNumber }));
     if (choices.every(({ wanted, quantity }) => wanted === quantity)) {
-      dialog.close();
-      if (deadline) submitHoldChange(hold, deadline);
+      if (deadline) closeAndSend("change", () => submitHoldChange(hold, deadline));
+      else dialog.close();
       return;
     }
     const { signal } = (checking = new AbortController());
@@ -439,8 +453,7 @@ function askForHoldChange(hold, note = "") {
     } else if (question && question !== byId("change-note").textContent) {
       byId("change-note").textContent = question;
     } else {
-      dialog.close();
-      await changeQuantities(hold, choices, deadline);
+      closeAndSend("change", () => changeQuantities(hold, choices, deadline));
     }
   }
 

@@ -33,6 +33,7 @@ pub(super) fn view() -> Markup {
                     h2 #return-title { }
                     div.fields { label { "Quantity" input #return-quantity type="number" min="1" placeholder="all that is left"; } }
                     label { input #return-broken type="checkbox"; " Do not sell these units again" }
+                    p #return-note .bad role="alert" { }
                     div.buttons { button.primary value="return" { "Return" } button formnovalidate { "Keep" } }
                 }
             }
@@ -46,6 +47,7 @@ pub(super) fn view() -> Markup {
                     label { input #manage-counted type="checkbox"; " I counted after I opened this dialog" }
                     p.note { "An earlier count would undo the sales since then. Enter it with " code { "bazaar stocks set NAME --on-hand N --counted-at TIME" } "." }
                     label { input #manage-open type="checkbox"; " Open for sale" }
+                    p #manage-note .bad role="alert" { }
                     div.buttons { button.primary value="save" { "Save" } button formnovalidate { "Close" } }
                 }
             }
