@@ -120,7 +120,7 @@ test("quantities are not sent if their check fails, or is overtaken by the user"
 test("added units cost the listed price, once the user has seen it", async () => {
   for (const [price, scopes, expected] of [
     [40, TRADER.scopes, [atMost("Mug", 2, 40), atMost("Mug", 1, 60)]],
-    [80, MANAGER, [exactly("Mug", 2, 80), exactly("Mug", 1, 60)]],
+    [80, MANAGER, [exactly("Mug", 2, 80), atMost("Mug", 1, 60)]],
   ]) {
     const page = await openDialog([held("Mug", 2, price)], scopes);
     for (const listed of [50, 60]) {
@@ -130,5 +130,51 @@ test("added units cost the listed price, once the user has seen it", async () =>
     }
     await save(page);
     assert.deepEqual([bodies(page), noteOf(page)], [[{ lines: expected }], false]);
+  }
+});
+
+/** Prices the lines of a change like `keep_units` in the service. A line of `lines` with `isOwn` has a manager's price. */
+function service(lines, { body }) {
+  const reserved = lines.filter(({ isOwn }) => !isOwn).flatMap((it) => Array(it.quantity).fill(it));
+  const take = (name) => {
+    const index = reserved.findIndex((it) => it.name === name);
+    return index < 0 ? 50 : reserved.splice(index, 1)[0].price;
+  };
+  const failed = body.lines.flatMap(({ name, quantity, price: own, limit_price: limit }, index) => {
+    const price = Array.from({ length: quantity }, () => own ?? take(name)).find((it) => it > limit);
+    return price ? [{ index, kind: "price_limit", price }] : [];
+  });
+  return failed.length > 0 ? failure(409, "basket_rejected", "not_applied", { lines: failed }) : { data: hold(5) };
+}
+
+test("a manager's price that equals the listed one is kept before a dearer reserved line", async () => {
+  const lines = [{ ...held("Mug", 1, 50), isOwn: true }, held("Mug", 1, 60)];
+  const page = await openDialog(lines, MANAGER);
+  page.routes[CHANGE] = (request) => service(lines, request);
+  await save(page, 1);
+  assert.deepEqual(bodies(page).at(-1).lines, [exactly("Mug", 1, 50)]);
+});
+
+test("a manager's change sets no price on reserved lines beside a manager's, nor on added units", async () => {
+  const reserved = (quantity, price) => held("Mug", quantity, price);
+  const own = (quantity, price) => ({ ...reserved(quantity, price), isOwn: true });
+  for (const mugs of [
+    [reserved(2, 40), own(1, 0)],
+    [reserved(1, 50), own(1, 0)],
+    [own(1, 0), reserved(2, 40)],
+    [own(1, 45), reserved(1, 40)],
+    [reserved(1, 45), reserved(1, 40)],
+    [own(1, 50), reserved(1, 40), own(1, 0)],
+  ]) {
+    for (const added of [0, 1]) {
+      const lines = [held("Pen", 2, 50), ...mugs];
+      const page = await openDialog(lines, MANAGER);
+      page.routes[CHANGE] = (request) => service(lines, request);
+      await save(page, 1, mugs.reduce((sum, { quantity }) => sum + quantity, added));
+      if (added) await save(page);
+      const kept = mugs.map(({ quantity, price, isOwn }) => (isOwn ? exactly : atMost)("Mug", quantity, price));
+      assert.deepEqual(bodies(page).at(-1).lines, [atMost("Pen", 1, 50), ...kept, ...(added ? [atMost("Mug", 1, 50)] : [])]);
+      assert.match(page.text("#trade-result"), /^basket 5 held/);
+    }
   }
 });

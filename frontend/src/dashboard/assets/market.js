@@ -349,21 +349,24 @@ function stocksOf({ lines }) {
 
 // A change resets a price that a manager has set, unless it is sent again, and the API does not say which prices those
 // are. The units then get the price of a later line, or the listed one. A limit catches that only if it is a rise.
-const mayGetCheaper = ({ held, listed }) => held.some(({ price }, index) => price > (held[index + 1]?.price ?? listed));
+const lowestPrice = ({ held, listed }, index) => Math.min(listed, ...held.slice(index + 1).map(({ price }) => price));
+const mayGetCheaper = (choice) => choice.held.some(({ price }, index) => price > lowestPrice(choice, index));
 
-// The lines that give each stock its `wanted` quantity. They set the prices of the stocks that have `setsPrice`. That is
-// the last resort, because such a price is no longer reserved when another client changes the hold.
+// The lines that give each stock its `wanted` quantity: { name, type, quantity, price, choice, hasAdded?, setsPrice? }.
+// `setsPrice` is "guessed" or "needed". It is the last resort, because such a price is no longer reserved.
 function changedLines(hold, choices) {
-  const left = new Map(choices.map((choice) => [choice.name, { ...choice }]));
+  const left = new Map(choices.map(({ name, wanted }) => [name, wanted]));
   return hold.lines.flatMap((line) => {
-    const stock = left.get(line.name);
-    const { held, listed, setsPrice } = stock;
-    const kept = Math.min(line.quantity, stock.wanted);
-    stock.wanted -= kept;
-    const added = line === held.at(-1) ? stock.wanted : 0;
-    const part = (quantity, price) => ({ ...requestLine({ ...line, quantity, price }), ...(setsPrice && { price }) });
-    const parts = line.price === listed ? [part(kept + added, listed)] : [part(kept, line.price), part(added, listed)];
-    return parts.filter(({ quantity }) => quantity > 0);
+    const choice = choices.find(({ name }) => name === line.name);
+    const { name, held, listed } = choice;
+    const quantity = Math.min(line.quantity, left.get(name));
+    left.set(name, left.get(name) - quantity);
+    const setsPrice = may("manage") && line.price > lowestPrice(choice, held.indexOf(line)) && "guessed";
+    const kept = { ...line, choice, quantity, setsPrice };
+    const added = line === held.at(-1) ? left.get(name) : 0;
+    const listedPart = (units) => ({ ...line, choice, quantity: units, price: listed, hasAdded: true });
+    const parts = added > 0 && line.price === listed ? [listedPart(quantity + added)] : [kept, listedPart(added)];
+    return parts.filter((part) => part.quantity > 0);
   });
 }
 
@@ -391,24 +394,27 @@ async function checkHold(id, choices, signal) {
 
 const submitHoldChange = ({ id }, body) => submit(`changing basket ${id}`, `/baskets/${id}/change`, body);
 
-async function changeQuantities(hold, choices, deadline) {
-  for (const choice of choices) choice.setsPrice ||= may("manage") && mayGetCheaper(choice);
-  const lines = changedLines(hold, choices);
-  const error = await submitHoldChange(hold, { lines, ...deadline });
-  // Unless the listed price has just risen, a limit fails only if a manager has set a lower price.
-  const discounted = choices.filter(({ name, listed, setsPrice }) => {
-    const isRevealed = ({ index, kind, price }) =>
-      kind === "price_limit" && lines[index].name === name && price <= listed;
-    return !setsPrice && error?.lines?.some(isRevealed);
-  });
-  if (discounted.length === 0) return;
-  if (may("manage")) {
-    for (const choice of discounted) choice.setsPrice = true;
-    await changeQuantities(hold, choices, deadline);
-  } else {
-    const reason = `a manager has set the price of ${discounted[0].name}, and keeping it needs the scope 'manage'`;
-    showResult(`basket ${hold.id} is unchanged: ${reason}`, true);
+// Sends the lines. Each rejection that reveals whose price a line has corrects that line, and they are sent again.
+async function changeQuantities(hold, lines, deadline) {
+  const sent = lines.map((line) => ({ ...requestLine(line), ...(line.setsPrice && { price: line.price }) }));
+  const error = await submitHoldChange(hold, { lines: sent, ...deadline });
+  // Only the first failure counts, because it shifts the units of the later lines.
+  const { index, price } = error?.lines?.find(({ kind }) => kind === "price_limit") ?? {};
+  if (index === undefined) return;
+  const { name, choice } = lines[index];
+  // If the line was offered the units of a guessed line before it, those have a reserved price.
+  const earlier = lines.slice(0, index).filter((line) => line.name === name);
+  const since = earlier.findLastIndex(({ setsPrice }) => !setsPrice) + 1;
+  const reserved = earlier.slice(since).find((line) => line.setsPrice === "guessed" && line.price === price);
+  // Otherwise a manager has set its price, unless the listed price has just risen.
+  const isKnown = price <= choice.listed || choice.held.some((line) => line.price === price);
+  if (!reserved && (!isKnown || lines[index].hasAdded || lines[index].setsPrice)) return;
+  if (!may("manage")) {
+    const reason = `a manager has set the price of ${name}, and keeping it needs the scope 'manage'`;
+    return showResult(`basket ${hold.id} is unchanged: ${reason}`, true);
   }
+  (reserved ?? lines[index]).setsPrice = !reserved && "needed";
+  await changeQuantities(hold, lines, deadline);
 }
 
 // Shows the dialog, or replaces its content. It stays open until the change can be sent.
@@ -453,7 +459,7 @@ function askForHoldChange(hold, note = "") {
     } else if (question && question !== byId("change-note").textContent) {
       byId("change-note").textContent = question;
     } else {
-      closeAndSend("change", () => changeQuantities(hold, choices, deadline));
+      closeAndSend("change", () => changeQuantities(hold, changedLines(hold, choices), deadline));
     }
   }
 
