@@ -178,3 +178,13 @@ test("a manager's change sets no price on reserved lines beside a manager's, nor
     }
   }
 });
+
+test("a note takes the focus, so that a second Enter does not save before it is read", async () => {
+  for (const version of [1, 2]) {
+    const page = await openDialog([held("Mug", 2, 40)]);
+    page.routes["/baskets/5"] = { data: hold(5, { version }) };
+    page.find("#change-lines input").focus();
+    await save(page, 3);
+    assert.deepEqual([page.document.activeElement.id, bodies(page)], ["change-note", []]);
+  }
+});

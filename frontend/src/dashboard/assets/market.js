@@ -424,7 +424,8 @@ function askForHoldChange(hold, note = "") {
     html`<label>${name}${details(...held.map((line) => `${grouped(line.quantity)} at ${money(cents(line.price))}`))}
       <input type="number" required min="0" value="${quantity}"></label>`;
   byId("change-title").textContent = `Change basket ${hold.id}`;
-  byId("change-lines").innerHTML = html`${shown.map(field)}<p id="change-note" class="bad" role="alert"></p>`.markup;
+  byId("change-lines").innerHTML =
+    html`${shown.map(field)}<p id="change-note" class="bad" role="alert" tabindex="-1"></p>`.markup;
   byId("change-note").textContent = note;
   const inputs = [...byId("change-lines").querySelectorAll("input")];
   const saveButton = dialog.querySelector(".primary");
@@ -458,6 +459,8 @@ function askForHoldChange(hold, note = "") {
       byId("change-note").textContent = `Cannot check the hold: ${error.message.split(";")[0]}`;
     } else if (question && question !== byId("change-note").textContent) {
       byId("change-note").textContent = question;
+      // In a field or on the button, a second Enter would accept the warning unread.
+      byId("change-note").focus();
     } else {
       closeAndSend("change", () => changeQuantities(hold, changedLines(hold, choices), deadline));
     }
@@ -477,7 +480,7 @@ function askForHoldChange(hold, note = "") {
     save();
   };
   if (dialog.open) {
-    inputs[0].focus();
+    byId("change-note").focus();
   } else {
     minutes.value = "";
     dialog.showModal();
