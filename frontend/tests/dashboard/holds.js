@@ -75,7 +75,7 @@ test("a discount is sent again if the rejection reveals it, and the token may se
 test("a token that cannot set prices is warned before it may lower one", async () => {
   const page = await openDialog([held("Mug", 2, 80)]);
   await save(page, 1);
-  assert.match(noteOf(page), /^If a manager has set the price of Mug, it becomes 50.00\. Save again/);
+  assert.match(noteOf(page), /^If a manager has set the price of Mug, it can fall as low as 50.00\. Save again/);
   await page.click("#change .primary", { detail: 2 });
   assert.deepEqual(bodies(page), []);
   await save(page);
@@ -187,4 +187,10 @@ test("a note takes the focus, so that a second Enter does not save before it is 
     await save(page, 3);
     assert.deepEqual([page.document.activeElement.id, bodies(page)], ["change-note", []]);
   }
+});
+
+test("the warning names the price of a later line if the units that stay can get it", async () => {
+  const page = await openDialog([held("Mug", 1, 8), held("Mug", 1, 5)]);
+  await save(page, 1);
+  assert.match(noteOf(page), /price of Mug, it can fall as low as 5\.00\./);
 });

@@ -374,10 +374,12 @@ function changedLines(hold, choices) {
 function priceWarnings(choice) {
   const { name, held, quantity, wanted, listed } = choice;
   if (wanted === 0) return [];
-  const price = money(cents(listed));
+  const [price, lowest] = [listed, lowestPrice(choice, 0)].map((it) => money(cents(it)));
   return [
     wanted > quantity && listed !== held.at(-1).price && `Each added ${name} costs ${price}.`,
-    !may("manage") && mayGetCheaper(choice) && `If a manager has set the price of ${name}, it becomes ${price}.`,
+    !may("manage") &&
+      mayGetCheaper(choice) &&
+      `If a manager has set the price of ${name}, it can fall as low as ${lowest}.`,
   ].filter(Boolean);
 }
 
