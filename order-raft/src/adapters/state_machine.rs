@@ -108,8 +108,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         self.clone()
     }
 
-    /// Replaces the state with a snapshot from the leader, and creates a checkpoint of the new state. Any failure stops
-    /// the replica.
+    /// Replaces the state with a snapshot from the leader, or at a start with the replica's own, and creates a
+    /// checkpoint of the new state. Any failure stops the replica.
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotDir) -> Result<(), io::Error> {
         let state = Arc::clone(&self.state);
         let last = meta.last_log_id;

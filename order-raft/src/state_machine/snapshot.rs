@@ -18,7 +18,9 @@ use bazaar_runtime::{
     storage::{
         data_dir::write_durably,
         files::{Scratch, remove_directory, rename_durably},
+        snapshot_dir::SnapshotDir,
     },
+    telemetry::process::require_space,
 };
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -103,8 +105,8 @@ impl Generations {
             // The switch may be only in the page cache, because its fsync has failed.
             this.switch_to(&current)?;
         }
-        // A crash during an installation leaves two generations. Before the switch, the received one is deleted here
-        // and the leader sends it again. After the switch, the replaced one is.
+        // A crash during an installation leaves two generations. Before the switch, the new one is deleted here,
+        // and installed again later. After the switch, the replaced one is.
         for directory in found {
             if directory != current {
                 remove_directory(&directory)?;
@@ -162,16 +164,27 @@ impl Generations {
         let newest =
             directories(&self.state)?.iter().filter_map(|directory| generation_number(directory)).max().unwrap_or(0);
         let path = self.state.join(generation_name(newest + 1));
-        // If the state is lost, Raft installs this replica's own checkpoint. That may be the only copy of the orders,
-        // and a crash before the switch deletes the new generation, so it is moved only if it cannot be linked.
-        // Either way, the new name must be durable before `CURRENT` refers to it.
-        if self.is_newest(received) && link_database(received, &path).is_ok() {
-            self.sync_names()?;
+        // The new name must be durable before `CURRENT` refers to it.
+        if self.is_newest(received) {
+            self.copy_checkpoint(received, &path).with_context(|| format!("cannot copy {}", received.shown()))?;
         } else {
-            remove_directory(&path)?;
             rename_durably(received, &path)?;
         }
         Ok(path)
+    }
+
+    /// Durably copies this replica's own checkpoint, which Raft installs if the state is lost. It may be the only copy
+    /// of the orders, so it must not be moved: a start deletes a generation that has not become the current one.
+    fn copy_checkpoint(&self, checkpoint: &Path, generation: &Path) -> Result<()> {
+        // Not every file system has hard links.
+        if link_database(checkpoint, generation).is_err() {
+            remove_directory(generation)?;
+            let db = StateDb::open_read_only(checkpoint)?;
+            require_space(&self.state, db.file_bytes()?)?;
+            db.copy_rows(generation)?;
+        }
+        SnapshotDir { path: generation.to_owned() }.sync()?;
+        self.sync_names()
     }
 
     /// Durably makes `generation` the current one.

@@ -172,8 +172,15 @@ async fn an_installed_snapshot_is_in_use_at_once_and_the_installation_outlasts_t
 /// Raft installs the replica's own checkpoint if the state is lost. The purged log cannot replace it.
 #[test]
 fn a_checkpoint_outlasts_a_failed_attempt_to_rebuild_the_state_from_it() {
+    rebuild_twice(|_| {});
+    // A directory cannot be linked, like any file on some file systems.
+    rebuild_twice(|checkpoint| fs::create_dir(checkpoint.join("other")).unwrap());
+}
+
+fn rebuild_twice(prepare: impl Fn(&Path)) {
     let (directory, state) = open();
     let checkpoint = checkpoint_at(&state, 5);
+    prepare(&checkpoint);
     let summary = state.summary();
     drop(state);
     fs::remove_dir_all(directory.path().join("state")).unwrap();
