@@ -150,6 +150,8 @@ async fn a_file_that_cannot_be_read_as_a_whole_keeps_the_previous_tokens() {
         curly(&content()),
         content().replace('\n', "\r").into(),
         b"[frontend]\nui = true\n".into(),
+        b"[[stock]]\nname = 'lamp'\n".into(),
+        TRADER.into(),
         "#\n".repeat(1 << 20).into(),
     ] {
         assert_eq!(is_valid_with(&ruined), [true, true]);

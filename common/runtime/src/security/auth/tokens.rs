@@ -139,9 +139,10 @@ impl Tokens {
     /// Parses a tokens file that may contain errors. Returns the tokens of the valid entries, and an error for each of
     /// the others.
     pub(super) fn parse_entries(text: &str) -> (Self, Vec<anyhow::Error>) {
-        if let Ok(tokens) = Self::parse(text) {
-            return (tokens, Vec::new());
-        }
+        let first_error = match Self::parse(text) {
+            Ok(tokens) => return (tokens, Vec::new()),
+            Err(error) => error,
+        };
         // Split the text before each line that starts with '[', so that each entry can be parsed alone. An element of
         // `entries` is the number of an entry's first line, and the entry's text.
         let mut entries = vec![(1, String::new())];
@@ -151,13 +152,12 @@ impl Tokens {
             }
             entries.last_mut().expect("there is a first one").1 += line;
         }
-        // A fragment without `name` or `hash` is not an entry, so join it to the previous one. Otherwise a stray header
-        // could cut `account` or `expires` off an entry, which would then be valid with more privileges. What is left
-        // of a deleted entry has only its header and scopes, and must not cost the previous one.
+        // A header with at most the scopes is left from a deleted entry, and restricts no other.
+        entries.retain(|(_, entry)| !code_lines(entry).all(|line| line == "[[token]]" || line.starts_with("scopes")));
+        // Any other fragment without `name` or `hash` is joined to the previous entry. Otherwise a stray header could
+        // cut `account` or `expires` off that entry, which would then be valid with more privileges.
         entries.dedup_by(|(_, later), (_, first)| {
-            let is_entry = code_lines(later).any(|line| line.starts_with("name") || line.starts_with("hash"));
-            let is_leftover = code_lines(later).all(|line| line == "[[token]]" || line.starts_with("scopes"));
-            let is_stray = !is_entry && !is_leftover;
+            let is_stray = !has_line_with(later, &["name", "hash"]);
             if is_stray {
                 first.push_str(later);
             }
@@ -179,6 +179,9 @@ impl Tokens {
                 Err(error) => mistakes.push(error.context(format!("in the entry starting at line {line}"))),
             }
         }
+        if mistakes.is_empty() {
+            mistakes.push(first_error);
+        }
         (Self(tokens), mistakes)
     }
 
@@ -187,11 +190,12 @@ impl Tokens {
     }
 
     /// Whether `text` is a tokens file in which one of these tokens is missing or commented out. The text need not be
-    /// valid. It is some other file only if it has sections, and none for a token.
+    /// valid, and may have only the last fields of a deleted entry.
     pub(super) fn is_any_deleted_in(&self, text: &str) -> bool {
         let code = code_lines(text).collect::<String>().to_ascii_lowercase();
-        let is_other_file = code_lines(text).any(|line| line.starts_with('[')) && !text.contains("[token");
-        !is_other_file && self.0.keys().any(|hash| !code.contains(hash.to_hex().as_str()))
+        let is_leftover =
+            !has_line_with(text, &["["]) && has_line_with(text, &["name", "scopes", "account", "expires"]);
+        (text.contains("[token") || is_leftover) && self.0.keys().any(|hash| !code.contains(hash.to_hex().as_str()))
     }
 
     /// Returns a warning if no token is valid, or if the last valid token of a client expires soon. Tokens that are
@@ -237,6 +241,11 @@ fn check_account(accounts: &mut Accounts, Token { name, account, .. }: &Token) -
 /// The lines of `text` that have more than a comment, without the comment and the spaces around them.
 fn code_lines(text: &str) -> impl Iterator<Item = &str> {
     input::lines(text).filter_map(|line| line.split('#').next()).map(str::trim).filter(|line| !line.is_empty())
+}
+
+/// Whether a line of `text` starts with one of these words.
+fn has_line_with(text: &str, starts: &[&str]) -> bool {
+    code_lines(text).any(|line| starts.iter().any(|start| line.starts_with(start)))
 }
 
 /// Validates one entry of the tokens file, and converts it to a token.
@@ -290,6 +299,7 @@ mod tests {
             (entry("a", "x", "\"unclosed"), "key with no value"),
             (entry("a b", "x", ""), "token name must be"),
             (entry("a", "x", "[[token]]\naccount = 'b'\n"), "`name`"),
+            (entry("a", "x", "[[token]]\n[[token]]\naccount = 'b'\n"), "`name`"),
             ("[[tokn]]\nname = 'a'\n".into(), "`tokn`"),
         ];
         for (mistake, reason) in mistakes {
@@ -303,6 +313,13 @@ mod tests {
                 assert!(format!("{error:#}").contains(reason), "{error:#}");
             }
         }
+    }
+
+    #[test]
+    fn what_is_left_of_a_deleted_entry_is_reported() {
+        let (tokens, mistakes) = Tokens::parse_entries(&entry("shop", "old", "[[token]]"));
+        assert_eq!((tokens.find(b"old").is_some(), mistakes.len()), (true, 1));
+        assert!(format!("{:#}", mistakes[0]).contains("line 5"), "{:#}", mistakes[0]);
     }
 
     #[test]
