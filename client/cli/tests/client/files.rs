@@ -64,10 +64,10 @@ async fn a_report_gives_the_same_stocks_in_every_encoding() {
 #[tokio::test]
 async fn an_import_of_a_token_file_does_not_show_the_token() {
     let shop = Shop::open().await;
-    for (flags, end) in [("", ""), ("", "\n"), (" --update", "\r\n\r\n")] {
+    for (flags, end) in [("", ""), ("", "\n"), (" --update", "\r\n\r\n"), ("", "\n\n[[token]]\nname = 'till'\n")] {
         let output = shop.run_with(&format!("stocks import input{flags}"), format!("bazaar_5ec2e7{end}")).await;
         assert!(!text(&output.stderr).contains("5ec2e7"), "{output:?}");
-        ended(&output, 2, "the file has only one value, so it is not a table of stocks");
+        ended(&output, 2, "expected a table of stocks");
     }
 }
 

@@ -86,14 +86,13 @@ impl Header {
                 Err(reason) => others.push((candidate, reason)),
             }
         }
-        // A lone value may be a secret, as in a token file, so the error must not quote it as a column.
-        if matches!(&others[..], [(line, _)] if line.cells.len() == 1) {
-            let next = "it needs a header and a row for each stock";
-            return Err(ConfigError(format!("the file has only one value, so it is not a table of stocks; {next}")));
-        }
         // Explain what is wrong with the line that is most like a header. A title has only one cell.
         let rank = |line: &Candidate| (line.known, line.cells.iter().filter(|cell| !cell.is_empty()).count() > 1);
         match others.into_iter().min_by_key(|(line, _)| Reverse(rank(line))) {
+            // A lone value may be a secret, as in a token file, so the error must not quote it as a column.
+            Some((line, _)) if line.known == 0 && line.cells.len() == 1 => Err(ConfigError(
+                "expected a table of stocks, with a header such as name,price,quantity and a row for each stock".into(),
+            )),
             Some((line, reason)) => Err(ConfigError(format!("line {}: {reason}", line_count(&text[..line.start]) + 1))),
             None => Ok(None),
         }
