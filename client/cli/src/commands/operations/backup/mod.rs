@@ -79,7 +79,7 @@ pub struct BackupArgs {
     /// Replica to back up from [default: an up-to-date follower, or the leader].
     #[arg(long, value_name = "ID")]
     replica: Option<ReplicaId>,
-    /// Treat FILE as a directory: add a timestamped backup, then delete all but this cluster's newest N.
+    /// Treat FILE as a directory: add a timestamped backup, then delete all but this cluster's newest N intact ones.
     #[arg(long, value_name = "N", value_parser = parse_keep)]
     keep: Option<NonZeroUsize>,
 }

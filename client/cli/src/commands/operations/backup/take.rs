@@ -197,7 +197,7 @@ impl DraftFile {
         }
         // The command that had the lock may have given this file its final name since it was opened.
         let (opened, named) = (output.metadata()?, partial.symlink_metadata());
-        if !named.is_ok_and(|named| (named.dev(), named.ino()) == (opened.dev(), opened.ino())) {
+        if opened.nlink() > 1 || !named.is_ok_and(|named| (named.dev(), named.ino()) == (opened.dev(), opened.ino())) {
             bail!("{shown} is a link, or another backup has just used it");
         }
         // The mode above applies only to a new file, so set the permissions in case the file already existed.
@@ -360,13 +360,15 @@ mod tests {
     /// A command that opens the partial file just before another one renames it is in the same position.
     #[test]
     fn a_finished_backup_is_not_truncated_through_the_name_of_the_partial_file() {
-        let directory = tempfile::tempdir().unwrap();
-        let finished = directory.path().join("finished");
-        fs::write(&finished, "orders").unwrap();
-        std::os::unix::fs::symlink(&finished, directory.path().join("backup.partial")).unwrap();
-        let error = DraftFile::begin(&directory.path().join("backup")).unwrap_err().to_string();
-        assert!(error.ends_with("backup.partial is a link, or another backup has just used it"), "{error}");
-        assert_eq!(fs::read(finished).unwrap(), b"orders");
+        for link in [std::os::unix::fs::symlink, fs::hard_link] {
+            let directory = tempfile::tempdir().unwrap();
+            let finished = directory.path().join("finished");
+            fs::write(&finished, "orders").unwrap();
+            link(finished.clone(), directory.path().join("backup.partial")).unwrap();
+            let error = DraftFile::begin(&directory.path().join("backup")).unwrap_err().to_string();
+            assert!(error.ends_with("backup.partial is a link, or another backup has just used it"), "{error}");
+            assert_eq!(fs::read(finished).unwrap(), b"orders");
+        }
     }
 
     #[test]
