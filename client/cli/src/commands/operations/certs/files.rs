@@ -4,7 +4,7 @@
 use std::{
     collections::BTreeSet,
     fs::{self, DirBuilder, File, OpenOptions, TryLockError},
-    io::Write as _,
+    io::{ErrorKind, Write as _},
     os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, chown},
     path::{Path, PathBuf},
 };
@@ -105,7 +105,7 @@ pub(crate) fn create(dir: &Path, files: &[NewFile]) -> Result<()> {
             return Err(error);
         }
     }
-    sync_directories(files.iter().map(|file| file.path.as_path()))
+    sync_directories(files.iter().map(|file| file.path.as_path()).chain(is_new.then_some(dir)))
 }
 
 /// Makes the names of these files survive a power failure.
@@ -113,8 +113,11 @@ fn sync_directories<'a>(files: impl Iterator<Item = &'a Path>) -> Result<()> {
     let directories: BTreeSet<&Path> = files.filter_map(Path::parent).collect();
     directories.into_iter().try_for_each(|directory| {
         // The `.` names the directory of a bare file name.
-        let synced = File::open(Path::new(".").join(directory)).and_then(|opened| opened.sync_all());
-        synced.with_context(|| format!("cannot sync {}", directory.display()))
+        match File::open(Path::new(".").join(directory)).and_then(|opened| opened.sync_all()) {
+            // Some network file systems cannot sync a directory.
+            Err(error) if error.kind() == ErrorKind::InvalidInput => Ok(()),
+            synced => synced.with_context(|| format!("the files are written, but cannot sync {}", directory.display())),
+        }
     })
 }
 
