@@ -210,6 +210,10 @@ impl ListingBody {
         let has_rules = max_quantity.is_some() || max_per_account.is_some() || sellers.is_some();
         let set = match (quantity, on_hand) {
             (Some(_), Some(_)) => return Err(ApiError::invalid("send on_hand or quantity, not both")),
+            // Only the difference is applied, so the stock's own limit would not catch these.
+            (None, Some(on_hand)) if since.is_some_and(|since| on_hand.max(since.on_hand) > STOCK_QUANTITY_MAX) => {
+                return Err(ApiError::invalid(format!("on_hand must be at most {STOCK_QUANTITY_MAX}")));
+            }
             (None, Some(on_hand)) => Some(QuantityChange::Count { on_hand, since }),
             _ if since.is_some() => return Err(ApiError::invalid("since needs on_hand")),
             (quantity, None) => quantity.map(QuantityChange::Available),

@@ -113,6 +113,14 @@ fn a_field_that_the_action_would_ignore_is_refused() {
     }
     let since = r#""action":"set","quantity":5,"since":{"version":7,"on_hand":9}"#;
     assert_eq!(listing(since).unwrap_err().message, "since needs on_hand");
+    let count = |now: u64, then: u64| {
+        listing(&format!(r#""action":"set","on_hand":{now},"since":{{"version":1,"on_hand":{then}}}"#))
+    };
+    let max = bazaar_shop::limits::STOCK_QUANTITY_MAX;
+    count(max, max).unwrap();
+    for too_many in [count(max + 1, 0), count(0, max + 1)] {
+        assert_eq!(too_many.unwrap_err().message, format!("on_hand must be at most {max}"));
+    }
 }
 
 #[test]
