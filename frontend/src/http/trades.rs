@@ -1,6 +1,6 @@
 //! Trades, batches and returns. The single-trade route starts in [`super::forms`].
 
-use std::{slice, sync::Arc};
+use std::{collections::BTreeSet, slice, sync::Arc};
 
 use axum::{
     extract::{Path, Request, State, rejection::PathRejection},
@@ -8,7 +8,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use bazaar_protocol::{
-    ApiError, Attempt, ErrorKind,
+    ApiError, Attempt, CommitStatus, ErrorKind,
     api::{BatchResult, Data, OrderView, TradeBatchBody, TradeBody, baskets::ReturnBody, trade_result},
     limits::{BATCH_BODY_BYTES_MAX, BATCH_TRADES_MAX, TRADE_BODY_BYTES_MAX},
     query::OutcomeByKey,
@@ -20,7 +20,8 @@ use bazaar_runtime::{
     openapi::{ClusterHeader, KeyHeader, SUBMIT_ERRORS},
     security::auth::Sender,
 };
-use bazaar_shop::{Operation, Order, Rejection, Trade, operation::Return, order::Decision};
+use bazaar_shop::{IdempotencyKey, Operation, Order, Outcome, Rejection, Trade, operation::Return, order::Decision};
+use futures::{StreamExt as _, TryStreamExt as _, future, stream};
 
 use super::{
     App, Timer, json, large_json,
@@ -141,12 +142,37 @@ async fn trade_batch(app: &App, request: Request) -> Result<Response, ApiFailure
     }
     versions::void_foreign_versions(&app.gateway, &mut trades, named.as_ref()).await?;
     let required: Vec<Option<u64>> = trades.iter().map(|trade| trade.stock_version).collect();
+    // A retry that names its account matches only a trade of that account. The others are checked below.
+    let implied = trades.iter().enumerate().filter(|(_, trade)| trade.is_account_implied);
+    let mut unchecked: Vec<_> = implied.map(|(index, trade)| (index, trade.key.clone())).collect();
     let decisions = writes::decide_all(app, trades.into_iter().map(Operation::Trade).collect()).await?;
-    let results = decisions.iter().zip(required).map(|(decision, version)| versions::receipt(decision, version));
+    unchecked.retain(|(index, _)| matches!(decisions[*index], Decision::Replayed(Outcome::Accepted { .. })));
+    let hidden = hidden_orders(app, &sender, unchecked).await?;
+    let results = decisions.iter().zip(required).enumerate().map(|(index, (decision, version))| {
+        if hidden.contains(&index) {
+            return Err(ApiError::from(Rejection::OrderNotFound).with_outcome(CommitStatus::Unknown));
+        }
+        versions::receipt(decision, version)
+    });
     let counted =
         results.map(|result| result.inspect_err(|error| FAILURES.counter_of(&[error.kind.as_str()]).increment(1)));
     let results: Vec<BatchResult> = counted.map(BatchResult::from).collect();
     Ok(add_cluster_header(large_json(memory, &Data { data: results }), app.gateway.cluster().as_ref()))
+}
+
+/// Finds the retried trades whose orders the sender may not see, because its token has been bound to another account.
+/// `retries` has the index of each in its batch, and its key.
+async fn hidden_orders(
+    app: &App,
+    sender: &Sender,
+    retries: Vec<(usize, IdempotencyKey)>,
+) -> Result<BTreeSet<usize>, ApiError> {
+    let reads = stream::iter(retries).map(|(index, key)| async move {
+        let found = app.gateway.query(OutcomeByKey(key)).await.map_err(|error| unreadable("a trade", error))?;
+        let order = found.and_then(|(_, order)| order);
+        Ok(order.is_none_or(|order| !sender.sees(order.account.as_ref())).then_some(index))
+    });
+    reads.buffer_unordered(versions::KEY_READS_MAX).try_filter_map(future::ok).try_collect().await
 }
 
 /// Return an order

@@ -19,7 +19,7 @@ use futures::future::try_join_all;
 use crate::gateway::Gateway;
 
 /// The maximum number of idempotency keys of one batch that are looked up at the leader at the same time.
-const KEY_READS_MAX: usize = 64;
+pub(super) const KEY_READS_MAX: usize = 64;
 
 /// Converts the leader's decision about a trade to its receipt or its error. If the trade was rejected because its
 /// `required_version` came from another cluster, the error explains that.

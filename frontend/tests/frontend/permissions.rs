@@ -389,13 +389,20 @@ async fn the_keys_of_a_bound_token_show_nothing_of_its_former_account() {
     bazaar.shared.world().outcomes.insert(key, StoredOutcome { fingerprint: 0, log_index: 1, outcome });
     assert_eq!([send(trade()).await.status, send(give_back()).await.status], [200; 2]);
     assert_eq!([by_key("trade").await.status, by_key("return").await.status], [200; 2]);
+    // More retries than the frontend checks at a time.
+    let keys = std::iter::repeat_n("own", 70).chain(["trade"]);
+    let orders = Vec::from_iter(keys.map(|key| json!({"key": key, "name": "GameStart", "type": "buy", "quantity": 1})));
+    let batch = || bazaar.post_to("/orders/batch").bearer_auth(token).json(&json!({"orders": orders}));
+    let mut receipts = send(batch()).await.json()["data"].take();
+    assert_eq!([69, 70].map(|index| receipts[index]["transaction_number"].as_u64()), [Some(2), Some(1)]);
 
     bazaar.shared.world().orders[0].account = Some(AccountId::new("bob").unwrap());
+    let error = json!({"code": 404, "kind": "order_not_found", "message": "order not found", "outcome": "unknown"});
     for retry in [trade(), give_back()] {
-        let body = send(retry).await.json();
-        let error = json!({"code": 404, "kind": "order_not_found", "message": "order not found", "outcome": "unknown"});
-        assert_eq!(body, json!({"error": error}));
+        assert_eq!(send(retry).await.json(), json!({"error": error}));
     }
+    receipts[70] = json!({"error": error});
+    assert_eq!(send(batch()).await.json()["data"], receipts);
     for key in ["trade", "return"] {
         by_key(key).await.assert_error(404, "key_not_found", "key not found");
     }
