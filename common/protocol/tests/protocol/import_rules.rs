@@ -99,7 +99,7 @@ fn a_line_above_the_header_is_a_stock_only_if_it_has_all_its_values() {
 fn the_header_must_be_within_the_first_200_lines() {
     let below = |titles| read(&("Title\n".repeat(titles) + "name,price,quantity\nA,1,1"));
     assert!(below(199).starts_with("A; skipped lines above the header: 1, 2, "));
-    assert_error(&below(200), "line 1: the header is missing");
+    assert_error(&below(200), "name,price,quantity in its first 200 lines");
 }
 
 #[test]

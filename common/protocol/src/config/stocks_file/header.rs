@@ -90,9 +90,10 @@ impl Header {
         let rank = |line: &Candidate| (line.known, line.cells.iter().filter(|cell| !cell.is_empty()).count() > 1);
         match others.into_iter().min_by_key(|(line, _)| Reverse(rank(line))) {
             // A lone value may be a secret, as in a token file, so the error must not quote it as a column.
-            Some((line, _)) if line.known == 0 && line.cells.len() == 1 => Err(ConfigError(
-                "expected a table of stocks, with a header such as name,price,quantity and a row for each stock".into(),
-            )),
+            Some((line, _)) if line.known == 0 && line.cells.len() == 1 => Err(ConfigError(format!(
+                "expected a table of stocks, with a header such as name,price,quantity in its first \
+                 {SEARCHED_LINES_MAX} lines"
+            ))),
             Some((line, reason)) => Err(ConfigError(format!("line {}: {reason}", line_count(&text[..line.start]) + 1))),
             None => Ok(None),
         }
