@@ -122,9 +122,12 @@ async fn a_renewal_replaces_no_key_if_one_is_a_directory() {
 #[tokio::test]
 async fn only_one_command_at_a_time_writes_a_certificate_directory() {
     let cluster = Scripted::start().await;
+    fs::create_dir(cluster.path("bundles")).unwrap();
+    let deploy_script = fs::File::open(cluster.path("bundles")).unwrap();
+    deploy_script.lock().unwrap();
     for (dir, key, lines) in [
         ("certs", "operator.key", ["certs init", "certs renew", "certs rotate trust", "certs rotate sign"]),
-        ("bundles", "ca.key", ["setup a.example", "setup", "setup --rotate trust", "setup --rotate sign"]),
+        ("bundles/operator", "../ca.key", ["setup a.example", "setup", "setup --rotate trust", "setup --rotate sign"]),
     ] {
         fs::create_dir(cluster.path(dir)).unwrap();
         let other_command = fs::File::open(cluster.path(dir)).unwrap();

@@ -106,15 +106,17 @@ pub fn run(context: &Context, args: &SetupArgs) -> Result<()> {
 /// Creates the operator's bundle if it is new, runs a key rotation step if requested, and then writes all
 /// other bundles.
 fn setup(args: &SetupArgs) -> Result<SetupReport> {
-    let config = args.dir.join(OPERATOR).join(CONFIG);
+    let operator = args.dir.join(OPERATOR);
+    let config = operator.join(CONFIG);
     let is_new = !args.hosts.is_empty();
     let shown = config.display();
     if is_new {
         must_be_distinct(&args.hosts)?;
         // Only a directory that exists can be locked.
-        files::create_private_dir(&args.dir)?;
+        files::create_private_dir(&operator)?;
     }
-    let _lock = Lock::take(&args.dir)?;
+    // The deploy script locks the whole directory, and then runs this command.
+    let _lock = Lock::take(&operator)?;
     match (is_new, config.exists()) {
         (true, false) => create(args)?,
         (false, true) => {}
@@ -134,7 +136,7 @@ fn setup(args: &SetupArgs) -> Result<SetupReport> {
     if let Some(step) = args.rotate {
         // Read the operator's files only to validate them before anything changes.
         Materials::read(&args.dir)?;
-        step.apply(&args.dir.join(CA_KEY), &args.dir.join(OPERATOR).join("certs").join(CA))?;
+        step.apply(&args.dir.join(CA_KEY), &operator.join("certs").join(CA))?;
     }
     let hosts = Materials::read(&args.dir)?.write_bundles(args.rotate == Some(Step::Sign))?;
     args.rotate.map_or(Ok(()), |step| step.finish(&args.dir.join(CA_KEY)))?;
