@@ -27,11 +27,12 @@ def camel_case(name):
 
 
 print("""import assert from "node:assert/strict";
-import { Bazaar } from "./dist/index.js";
+import { Bazaar, UnknownOutcome } from "./dist/index.js";
 const bazaar = new Bazaar({ urls: ["http://127.0.0.1:1"] });
 // A call accepts its options before it looks at the signal.
 const signal = AbortSignal.abort("accepted");
-const check = (result: any) => assert.rejects(result.next?.() ?? result, (error) => error === "accepted");
+const isAbort = (error: any) => error === "accepted" || (error instanceof UnknownOutcome && /; accepted;/.test(error.message));
+const check = (result: any) => assert.rejects(result.next?.() ?? result, isAbort);
 const any: any = "1", body: any = { orders: [{ key: "k" }], changes: [{}] };""")
 for path in json.load(sys.stdin)["paths"].values():
     for operation in path.values():
