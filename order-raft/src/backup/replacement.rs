@@ -188,7 +188,12 @@ fn complete(draft: &SnapshotDir, data: &Path) -> Result<()> {
 /// Fails if the fetched state `draft` has different orders from this replica's corrupt state. The others may have lost
 /// orders, and then the corrupt files are the only copy and must stay.
 fn check_same_orders(draft: &SnapshotDir, data: &Path) -> Result<()> {
-    let own = || anyhow::Ok(StateDb::open_read_only(&current_generation(&data.join("state"))?)?.totals()?);
+    let own = || {
+        let generation = current_generation(&data.join("state"))?;
+        // A snapshot from the leader may have replaced it meanwhile. RocksDB then creates its directory again, empty.
+        let db = StateDb::open_read_only(&generation).inspect_err(|_| drop(fs::remove_dir(&generation)))?;
+        anyhow::Ok(db.totals()?)
+    };
     // If the corruption makes even this replica's totals unreadable, there is nothing to compare with. Accept the
     // draft.
     let Ok(own) = own() else { return Ok(()) };
@@ -203,6 +208,15 @@ mod tests {
     use std::io;
 
     use super::*;
+
+    #[test]
+    fn a_comparison_with_a_state_that_was_just_deleted_leaves_no_directory() {
+        let data = tempfile::tempdir().unwrap();
+        fs::create_dir(data.path().join("state")).unwrap();
+        fs::write(data.path().join("state/CURRENT"), "generation-1").unwrap();
+        check_same_orders(&SnapshotDir { path: data.path().join(DRAFT_DIRECTORY) }, data.path()).unwrap();
+        assert!(!data.path().join("state/generation-1").exists());
+    }
 
     #[test]
     fn a_draft_is_synced_before_it_becomes_the_replacement() {
