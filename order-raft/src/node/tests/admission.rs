@@ -11,7 +11,7 @@ use bazaar_runtime::{
 use bazaar_shop::operation::NewBasket;
 
 use super::{quorum::despite_late_responses, *};
-use crate::{raft::log_store::test_entries::blank, state_machine::tests::key};
+use crate::state_machine::tests::key;
 
 /// The state machine assumes valid operations, so an invalid one in the log could stop every replica.
 #[tokio::test]
@@ -134,18 +134,8 @@ async fn a_trade_that_waits_when_the_replica_stops_has_an_unknown_outcome() {
 #[tokio::test]
 async fn a_trade_whose_entry_the_next_leader_overwrites_has_an_unknown_outcome() {
     let cluster = Cluster::start(2).await;
-    let Replica { log, view, .. } = &*cluster.replica;
     (0..2).for_each(|follower| cluster.stall(follower));
-    let before = log.bounds().last.unwrap();
-    let overwrite = async {
-        wait_until("the entry is appended", || log.bounds().last > Some(before)).await;
-        let term = view.status().term + 1;
-        let vote = Vote::new_committed(term, RaftId::initial(1));
-        let entries = vec![blank(term, before.index + 1)];
-        let request = AppendEntriesRequest { vote, prev_log_id: Some(before), entries, leader_commit: None };
-        in_time(view.raft.append_entries(request)).await.unwrap().unwrap();
-    };
-    let error = tokio::join!(in_time(cluster.node.submit(vec![buy(1)])), overwrite).0.unwrap_err();
+    let error = cluster.overwrite_entry_of(cluster.node.submit(vec![buy(1)])).await.unwrap_err();
     assert_eq!((error.kind, error.outcome), (ErrorKind::OutcomeUnknown, Some(CommitStatus::Unknown)));
     assert!(error.message.contains("the leader changed"), "{error}");
 }

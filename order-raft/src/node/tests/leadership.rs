@@ -14,10 +14,7 @@ use tokio::{
 };
 
 use super::*;
-use crate::{
-    network::messages::{LinkKind, PeerHello, ToPeer},
-    raft::log_store::test_entries::blank,
-};
+use crate::network::messages::{LinkKind, PeerHello, ToPeer};
 
 #[tokio::test]
 async fn a_leader_whose_disk_is_full_hands_over() {

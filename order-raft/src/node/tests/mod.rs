@@ -47,7 +47,7 @@ use crate::{
     membership::identity::Identity,
     network::{PeerServerConfig, Peers, RaftPeer, serve_peers},
     raft::{
-        log_store::LogStore,
+        log_store::{LogStore, test_entries::blank},
         types::{LogCommand, Member, RaftId, SnapshotMeta, TypeConfig, Vote},
     },
     replica::{
@@ -305,6 +305,21 @@ impl Cluster {
         in_time(self.node.view.raft.append_entries(heartbeat)).await.unwrap().unwrap();
         wait_until("the replica follows", || self.node.status().leader == Some(1)).await;
         vote
+    }
+
+    /// Runs `call`, and lets a leader of the next term overwrite the entry that it appends. The followers must stall.
+    async fn overwrite_entry_of<T>(&self, call: impl Future<Output = T>) -> T {
+        let Replica { log, view, .. } = &*self.replica;
+        let before = log.bounds().last.unwrap();
+        let overwrite = async {
+            wait_until("the entry is appended", || log.bounds().last > Some(before)).await;
+            let term = view.status().term + 1;
+            let vote = Vote::new_committed(term, RaftId::initial(1));
+            let entries = vec![blank(term, before.index + 1)];
+            let request = AppendEntriesRequest { vote, prev_log_id: Some(before), entries, leader_commit: None };
+            in_time(view.raft.append_entries(request)).await.unwrap().unwrap();
+        };
+        tokio::join!(in_time(call), overwrite).0
     }
 
     /// Releases the entries up to `index`.

@@ -15,7 +15,7 @@ use bazaar_shop::{
 use serde_json::{Value, json};
 
 use super::{quorum::busy, *};
-use crate::{raft::log_store::test_entries::blank, state_machine::tests::key};
+use crate::state_machine::tests::key;
 
 async fn submit(cluster: &Cluster, operations: Vec<Operation>) -> Vec<Decision> {
     cluster.release(u64::MAX);
@@ -152,18 +152,8 @@ async fn a_finalizing_that_is_not_committed_in_time_says_that_it_may_still_happe
 #[tokio::test]
 async fn a_finalizing_that_the_next_leader_overwrites_is_not_reported_as_done() {
     let cluster = ready_to_finalize().await;
-    let Replica { members, log, view, .. } = &*cluster.replica;
     cluster.followers.iter().for_each(|follower| follower.respond_to(RespondsTo::Heartbeats));
-    let before = log.bounds().last.unwrap();
-    let depose = async {
-        wait_until("the entry is appended", || log.bounds().last > Some(before)).await;
-        let term = view.status().term + 1;
-        let vote = Vote::new_committed(term, RaftId::initial(1));
-        let entries = vec![blank(term, before.index + 1)];
-        let request = AppendEntriesRequest { vote, prev_log_id: Some(before), entries, leader_commit: None };
-        in_time(view.raft.append_entries(request)).await.unwrap().unwrap();
-    };
-    let error = tokio::join!(in_time(members.finalize()), depose).0.unwrap_err();
+    let error = cluster.overwrite_entry_of(cluster.replica.members.finalize()).await.unwrap_err();
     assert!(error.kind == ErrorKind::NoQuorum && error.message.contains("the leader changed"), "{error}");
     assert_eq!(cluster.state.cluster_version(), FIRST);
 }
