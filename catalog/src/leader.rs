@@ -188,7 +188,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_change_is_not_applied_before_there_is_a_leader_and_follows_one_that_replaces_a_silent_one() {
-        let (replicas, change) = (start_replicas(&[]).await, removal());
+        let replicas = start_replicas(&[]).await;
+        let change = removal();
         let [running, stopped] = [(); 2].map(|()| CancellationToken::new());
         stopped.cancel();
         let refusal = submit(&replicas, &change, &stopped).await.unwrap_err();
@@ -202,7 +203,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_refusal_by_the_next_leader_says_nothing_about_the_call_to_the_silent_one() {
-        let (replicas, change) = (start_replicas(&[Decision::NoSpace]).await, removal());
+        let replicas = start_replicas(&[Decision::NoSpace]).await;
+        let change = removal();
         let running = CancellationToken::new();
         let refusal = tokio::select! {
             submitted = submit(&replicas, &change, &running) => submitted.unwrap_err(),

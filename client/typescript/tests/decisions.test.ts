@@ -262,7 +262,8 @@ test("calls get a slot in their order, and neither a failure nor a signal loses 
 test("any number of calls and streams can share a signal, without a warning or a leak", async (context) => {
   const { mock } = context.mock.method(process, "emitWarning");
   const { signal } = new AbortController();
-  const [reads, streams] = [await frontend(replyOf("ok")), await frontend(replyOf("reset:0@d"))];
+  const reads = await frontend(replyOf("ok"));
+  const streams = await frontend(replyOf("reset:0@d"));
   // More than there are slots.
   const calls = Array.from({ length: 80 }, () => reads.bazaar.getStock("Mug", { signal }));
   const resets = Array.from({ length: 12 }, () => assert.rejects(streams.bazaar.streamOrders({ signal }).next(), { name: "FeedReset" }));

@@ -107,7 +107,8 @@ test("quantities are not sent if their check fails, or is overtaken by the user"
     [(page) => save(page), [{ lines: [atMost("Mug", 1, 50)] }]],
   ]) {
     const page = await openDialog([held("Mug", 2, 50)]);
-    const [response, late] = [page.routes["/baskets/5"], pending()];
+    const response = page.routes["/baskets/5"];
+    const late = pending();
     page.routes["/baskets/5"] = late;
     await save(page, 1);
     await act(page);

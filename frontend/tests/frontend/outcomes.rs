@@ -139,7 +139,8 @@ async fn a_refusal_is_not_certain_if_the_link_broke_during_an_earlier_attempt() 
     bazaar.shared.world().is_full = true;
     for (hangs_up, outcome) in [(false, "not_applied"), (true, "unknown")] {
         bazaar.shared.world().hangs_up = hangs_up;
-        let (response, refusal) = (bazaar.post("/orders", TRADE).await, ApiError::no_space());
+        let response = bazaar.post("/orders", TRADE).await;
+        let refusal = ApiError::no_space();
         response.assert_error(refusal.code, "no_space", &refusal.message);
         assert_eq!(response.json()["error"]["outcome"], outcome);
     }

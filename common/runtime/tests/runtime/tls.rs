@@ -235,7 +235,8 @@ async fn a_certificate_without_its_key_is_rejected_by_servers_and_by_clients() {
     let address = listener.local_addr().unwrap();
     let listener = tls.internal(listener);
     let connect = async || (TcpStream::connect(address).await.unwrap(), listener.accept().await.unwrap().0);
-    let (acceptor, connector) = (listener.acceptor().unwrap(), tls.connector());
+    let acceptor = listener.acceptor().unwrap();
+    let connector = tls.connector();
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(directory.file("ca.pem")).unwrap()).unwrap();
     let (certificate, own_key) = directory.sign("replica-1", &[REPLICA]);

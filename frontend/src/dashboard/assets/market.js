@@ -374,7 +374,8 @@ function changedLines(hold, choices) {
 function priceWarnings(choice) {
   const { name, held, quantity, wanted, listed } = choice;
   if (wanted === 0) return [];
-  const [price, lowest] = [listed, lowestPrice(choice, 0)].map((it) => money(cents(it)));
+  const price = money(cents(listed));
+  const lowest = money(cents(lowestPrice(choice, 0)));
   return [
     wanted > quantity && listed !== held.at(-1).price && `Each added ${name} costs ${price}.`,
     !may("manage") &&
@@ -421,7 +422,9 @@ async function changeQuantities(hold, lines, deadline) {
 
 // Shows the dialog, or replaces its content. It stays open until the change can be sent.
 function askForHoldChange(hold, note = "") {
-  const [dialog, minutes, shown] = [byId("change"), byId("change-minutes"), stocksOf(hold)];
+  const dialog = byId("change");
+  const minutes = byId("change-minutes");
+  const shown = stocksOf(hold);
   const field = ({ name, held, quantity }) =>
     html`<label>${name}${details(...held.map((line) => `${grouped(line.quantity)} at ${money(cents(line.price))}`))}
       <input type="number" required min="0" value="${quantity}"></label>`;

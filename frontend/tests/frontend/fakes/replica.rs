@@ -50,7 +50,8 @@ async fn connect_replica(State((id, shared)): State<Replica>, request: Request) 
                     link.reply(caller, &world.submit(id, &operations).map_err(Into::into))
                 }
                 ToReplica::Read(queries, caller) => {
-                    let (sender, results) = (link.sender(), world.reads(id, &queries).map_err(Into::into));
+                    let sender = link.sender();
+                    let results = world.reads(id, &queries).map_err(Into::into);
                     let reply = move || sender.reply(caller, &results);
                     if world.delays_reply.take_if(|delays| delays(&queries)).is_some() {
                         world.delayed_reply = Some(Box::new(reply));

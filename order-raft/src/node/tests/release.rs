@@ -18,7 +18,8 @@ use crate::state_machine::tests::shown::queries;
 const FIRST_ORDER: Outcome = Outcome::Accepted { number: 1, stock_version: 2 };
 
 fn cancel(id: u64) -> Operation {
-    let (key, action) = (key(&format!("cancel-{id}")), BasketAction::Cancel);
+    let key = key(&format!("cancel-{id}"));
+    let action = BasketAction::Cancel;
     Operation::OnBasket(BasketRequest { key, id, action, actor: Actor::Admin, lines: None })
 }
 

@@ -82,7 +82,8 @@ fn a_corrupt_block_is_neither_the_end_of_a_scan_nor_an_absent_record() {
 
 #[test]
 fn corrupt_stocks_stop_the_replica_also_after_it_has_installed_a_snapshot() {
-    let [(_leaders, leader), (directory, state)] = [open(), open()];
+    let (_leaders, leader) = open();
+    let (directory, state) = open();
     apply(&leader, 1, &listed());
     let snapshot = directory.path().join("received");
     leader.flush_db().unwrap().checkpoint(&snapshot).unwrap();

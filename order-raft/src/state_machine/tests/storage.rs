@@ -397,7 +397,8 @@ fn copy_directory(from: &Path, to: &Path) {
 fn a_snapshot_does_not_replace_orders_that_it_lacks() {
     // The leader rejects a buy of 999, and then has no order at all.
     for (leaders_quantity, is_written) in [(1, true), (1, false), (999, true)] {
-        let [(directory, leader), (other, observer)] = [open(), open()];
+        let (directory, leader) = open();
+        let (other, observer) = open();
         for (state, key, quantity) in [(&leader, "new", leaders_quantity), (&observer, "forgotten", 1)] {
             apply(state, 1, &listed());
             apply(state, 2, &Command::new(vec![trade(key, "A", Side::Buy, quantity)]));

@@ -173,7 +173,8 @@ async fn a_piped_recovery_switches_no_replica_if_the_quorum_returns_during_the_u
         replica.amend("GET /health", json!({"voters": []}));
         replica.reply(&format!("POST {UPLOAD_PATH}"), [Ok(json!({}))]);
         replica.reply(&format!("POST {RESTORE_PATH}"), [Err(ErrorKind::Forbidden)]);
-        let (own, upload) = (replica.clone(), upload.clone());
+        let own = replica.clone();
+        let upload = upload.clone();
         replica.on(&format!("POST {UPLOAD_PATH}"), move |_| {
             own.amend("GET /admin/restore", upload.clone());
             own.amend("GET /health", json!({"voters": ([1, 2, 3].map(|id| json!({"id": id, "service": ""})))}));

@@ -196,7 +196,8 @@ impl DraftFile {
             }
         }
         // The command that had the lock may have given this file its final name since it was opened.
-        let (opened, named) = (output.metadata()?, partial.symlink_metadata());
+        let opened = output.metadata()?;
+        let named = partial.symlink_metadata();
         if opened.nlink() > 1 || !named.is_ok_and(|named| (named.dev(), named.ino()) == (opened.dev(), opened.ino())) {
             bail!("{shown} is a link, or another backup has just used it");
         }
