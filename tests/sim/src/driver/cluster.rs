@@ -12,7 +12,10 @@ use std::{
 
 use anyhow::{Result, bail, ensure};
 use bazaar_oracle::CommittedLog;
-use bazaar_protocol::api::{Health, Role};
+use bazaar_protocol::{
+    api::{Health, Role},
+    config::ClusterConfig,
+};
 use bazaar_runtime::security::{auth::tokens::hash, tls::Connector};
 use futures::future::{join_all, try_join_all};
 use reqwest::{
@@ -92,6 +95,15 @@ impl Node {
     /// While this file exists, the process may restart itself because it cannot read its disk.
     fn unreadable_file(self) -> PathBuf {
         format!("{self}.unreadable").into()
+    }
+
+    fn config_file(self) -> String {
+        format!("{self}.toml")
+    }
+
+    /// The configuration of the process's latest start.
+    pub(super) fn config(self) -> Result<ClusterConfig> {
+        Ok(ClusterConfig::parse(&fs::read_to_string(self.config_file())?)?)
     }
 
     /// Relative to the run's directory, so that no message depends on its name.
@@ -278,7 +290,7 @@ impl<'a> Cluster<'a> {
     fn program(&self, node: Node, is_first: bool) -> Result<Program> {
         // A replica in repair finds the leader through its file, so the guide has operators add new members to it.
         let shared = fs::read_to_string(if is_first { CONFIG } else { FULL_CONFIG })?;
-        let config = format!("{node}.toml");
+        let config = node.config_file();
         fs::write(&config, self.draw_timing(node) + &shared)?;
         let ip = node.host().ip();
         let (name, arguments) = match node {

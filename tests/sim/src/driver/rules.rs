@@ -24,7 +24,7 @@ pub(super) const POLL_PAUSE: Duration = Duration::from_secs(1);
 const FAILOVER_MAX: Duration = Duration::from_millis(150);
 /// How long trades may pause while enough machines are healthy.
 pub(super) const RESUME_MAX: Duration = Duration::from_secs(30);
-/// How long a failed leadership transfer may block trades.
+/// How long a failed leadership transfer may block trades, unless the election timeout is long.
 const TRANSFER_PAUSE_MAX: Duration = Duration::from_secs(3);
 /// How many terms a failover may take, allowing for occasional split votes.
 const ELECTIONS_MAX: u64 = 3;
@@ -155,8 +155,16 @@ pub(super) async fn survives_a_transfer_to_a_slow_disk(
     let slow = dice.pick(&followers);
     let time = dice.millis(4_000..6_000);
     Call::Set(slow.host(), Setting::SyncTime(time)).send().await?;
-    // A replica knows how slow its disk is after a few syncs.
-    sleep(time * dice.pick(&[0, 3, 3])).await;
+    let mut pause_max = TRANSFER_PAUSE_MAX;
+    if dice.pick(&[false, true, true]) {
+        // A replica knows how slow its disk is after a few syncs. The leader then refuses the transfer.
+        sleep(3 * time).await;
+    } else {
+        // The leader ends the transfer after its election timeout. If the follower syncs its vote before that, it gets
+        // the others' votes and waits for its disk again, which costs a second timeout.
+        let timeout = Duration::from_millis(leader.config()?.raft.election_timeout_max_ms());
+        pause_max = pause_max.max(2 * timeout + POLL_PAUSE);
+    }
     context.tell(format_args!("{slow} takes {time:?} per fsync; transferring leadership to it from {leader}"));
     let request = cluster.client.post(leader.url() + "/admin/transfer").json(&json!({ "to": slow.host().0 }));
     let transfer = request.timeout(HEAL_MAX).send();
@@ -165,10 +173,11 @@ pub(super) async fn survives_a_transfer_to_a_slow_disk(
         sleep(POLL_PAUSE / 4).await;
         let began = context.now();
         let mut traded_at = context.now();
-        while context.now() < began + time + TRANSFER_PAUSE_MAX {
+        while context.now() < began + time + pause_max {
             // A frontend holds a trade while there is no leader, so a success can be late too.
             let has_traded = clients.can_trade().await?;
-            ensure!(context.now() - traded_at < TRANSFER_PAUSE_MAX, "trades wait for a transfer to a slow disk");
+            let pause = context.now() - traded_at;
+            ensure!(pause < pause_max, "trades waited {pause:.1?} for a transfer to a slow disk");
             if has_traded {
                 traded_at = context.now();
             }
