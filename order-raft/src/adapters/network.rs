@@ -202,6 +202,9 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             },
         };
         drop(sending);
+        if let Err(PeerError::Closed) = sent {
+            self.peer.state().note_broken_snapshot(vote.leader_id.term);
+        }
         // The peer rejected the snapshot, or the files cannot be read here. Notify the operator once, and back off
         // before resending everything.
         if let Err(PeerError::Failed(why)) = &sent {
@@ -252,7 +255,7 @@ impl PeerClient {
     fn note_installed(&self, vote: Vote, index: u64, began: Instant) {
         let to = self.target;
         let PeerNetwork { dialers: Dialers { peers, .. }, on_event, .. } = &self.network;
-        self.peer.state().installed_at = Some(Instant::now());
+        self.peer.state().note_installed_snapshot();
         peers.refusals.end(&to);
         let took_ms = began.elapsed().as_millis() as u64;
         on_event(vote.leader_id.term, EventDetails::SnapshotSent { to: to.replica, index, took_ms });

@@ -70,14 +70,26 @@ struct Voter {
     unsynced_for: Duration,
     is_full: bool,
     is_restoring: bool,
+    /// Whether this leader's snapshots keep breaking off on their way to the voter.
+    loses_snapshots: bool,
     /// How long the voter may take to store an entry, given its distance and its disk.
     timeout: Duration,
 }
 
 impl Voter {
+    fn has_working_disk(&self) -> bool {
+        self.unsynced_for < UNSYNCED_MAX && !self.is_full
+    }
+
     /// Whether the voter would store an entry that reached it.
     fn could_store(&self) -> bool {
-        self.unsynced_for < UNSYNCED_MAX && !self.is_full && !self.is_restoring
+        self.has_working_disk() && !self.is_restoring
+    }
+
+    /// Whether the voter counts for a successor. An election would restart a snapshot, which is no loss if it never
+    /// arrives anyway.
+    fn could_serve_successor(&self) -> bool {
+        self.has_working_disk() && (!self.is_restoring || self.loses_snapshots)
     }
 }
 
@@ -88,12 +100,14 @@ impl<'a> Observation<'a> {
             let peer = view.peers.get(id);
             let status = peer.status()?;
             let is_restoring = peer.state().is_restoring();
+            let loses_snapshots = peer.state().loses_snapshots(report.current_term);
             Some(Voter {
                 matched: report.replication.as_ref().and_then(|all| *all.get(&id)?).map(|entry| entry.index),
                 is_receiving: status.is_receiving,
                 unsynced_for: status.unsynced_for,
                 is_full: status.is_full(),
                 is_restoring,
+                loses_snapshots,
                 timeout: peer.timeout(STALL_MAX),
             })
         };
@@ -132,7 +146,8 @@ impl<'a> Observation<'a> {
     /// because too many are down, have hung or full disks, or are receiving a snapshot. An election would then gain
     /// nothing, and would stop the reads that still work.
     fn patience(&self) -> Option<Duration> {
-        quorum_value(self.members, |id| Some(self.reached.get(&id).filter(|voter| voter.could_store())?.timeout))
+        let useful = |id| self.reached.get(&id).filter(|voter| voter.could_serve_successor());
+        quorum_value(self.members, |id| Some(useful(id)?.timeout))
     }
 
     /// How close the leader is to its next commit.
@@ -219,6 +234,14 @@ mod tests {
 
     fn lose(seen: &mut Observation<'_>, ids: &[u64]) {
         seen.reached.retain(|id, _| !ids.contains(&id.replica));
+    }
+
+    /// The first bytes of each attempt arrive.
+    fn break_snapshots(seen: &mut Observation<'_>, second: usize) {
+        let follower = voter(seen, 2);
+        follower.is_restoring = true;
+        follower.loses_snapshots = true;
+        follower.is_receiving = second.is_multiple_of(3);
     }
 
     fn members(voters: u64) -> StoredMembership {
@@ -318,6 +341,16 @@ mod tests {
             ("a follower's disk is full", 3, |seen, _| voter(seen, 2).is_full = true, None),
             ("a follower's disk is slow", 3, |seen, _| voter(seen, 2).timeout *= 5, None),
             ("a follower installs a snapshot", 3, |seen, _| voter(seen, 2).is_restoring = true, None),
+            ("its snapshot keeps breaking off", 3, break_snapshots, Some(NoProgress)),
+            (
+                "so does the snapshot for a full disk",
+                3,
+                |seen, second| {
+                    break_snapshots(seen, second);
+                    voter(seen, 2).is_full = true;
+                },
+                None,
+            ),
             ("a follower is down", 3, |seen, _| lose(seen, &[2]), None),
             ("it reaches one follower of four", 5, |seen, _| lose(seen, &[2, 3, 4]), Some(NoQuorum)),
             ("it is the only voter", 1, |_, _| {}, None),
@@ -336,6 +369,7 @@ mod tests {
         let last = report.last_log_index;
         let [troubled, healthy] = [1, 2].map(|id| view.peers.get(RaftId::initial(id)));
         troubled.state().installed_at = Some(Instant::now() + Duration::from_secs(3_600));
+        (0..2).for_each(|_| troubled.state().note_broken_snapshot(report.current_term));
         // A link counts as silent after a pause of the machine.
         let seen = loop {
             for (peer, has_trouble, unsynced_s) in [(&troubled, true, 7), (&healthy, false, 1)] {
@@ -356,6 +390,7 @@ mod tests {
         let voters =
             voters.map(|it| (it.matched, it.is_receiving, it.is_full, it.is_restoring, it.unsynced_for.as_secs()));
         assert_eq!(Vec::from_iter(voters), [(last, true, true, true, 7), (last, false, false, false, 1)]);
+        assert_eq!(Vec::from_iter(seen.reached.values().map(|voter| voter.loses_snapshots)), [true, false]);
         assert!(seen.reached.values().all(|voter| voter.timeout >= STALL_MAX));
         assert_eq!((seen.term, seen.committed, seen.awaits_commit), (report.current_term, last, false));
         assert_eq!(seen.sends_heartbeats, view.sends_heartbeats());

@@ -29,6 +29,8 @@ use crate::raft::{
 /// A follower still counts as restoring for this long after it has installed a snapshot. The control link needs that
 /// time to recover from the congestion caused by the transfer.
 const AFTER_SNAPSHOT: Duration = Duration::from_secs(5);
+/// A snapshot no longer counts as on its way after this many broken transfers in a row. One proves nothing.
+const BROKEN_SNAPSHOTS_MAX: u32 = 2;
 /// A peer timeout includes this many round trips, because TCP needs several to recover from packet loss or to grow its
 /// window.
 const ROUND_TRIPS_PER_TIMEOUT: u32 = 4;
@@ -256,6 +258,8 @@ pub(crate) struct PeerState {
     pub(super) snapshots: usize,
     /// When the follower last installed a snapshot from this replica.
     pub(crate) installed_at: Option<Instant>,
+    /// A term, and how many of its snapshot transfers have lost their link since the last one that arrived.
+    broken_snapshots: (u64, u32),
 }
 
 /// How many bytes at the start of a message are no progress. If a link is reset again and again before a large message
@@ -329,6 +333,25 @@ impl PeerState {
     /// Whether the follower is receiving a snapshot, or has just installed one and will need the entries after it.
     pub(crate) fn is_restoring(&self) -> bool {
         self.snapshots > 0 || self.installed_at.is_some_and(|at| at.elapsed() < AFTER_SNAPSHOT)
+    }
+
+    /// Records that the link has closed while this replica sent a snapshot as the leader of `term`.
+    pub(crate) fn note_broken_snapshot(&mut self, term: u64) {
+        let (known, count) = self.broken_snapshots;
+        self.broken_snapshots = (term, if known == term { count.saturating_add(1) } else { 1 });
+    }
+
+    /// Records that the follower has installed a snapshot from this replica.
+    pub(crate) fn note_installed_snapshot(&mut self) {
+        self.installed_at = Some(Instant::now());
+        self.broken_snapshots = Default::default();
+    }
+
+    /// Whether the snapshots that this replica sends in `term` keep breaking off. Each term starts afresh, so that two
+    /// leaders cannot keep interrupting each other's first transfer.
+    pub(crate) fn loses_snapshots(&self, term: u64) -> bool {
+        let (known, count) = self.broken_snapshots;
+        known == term && count >= BROKEN_SNAPSHOTS_MAX
     }
 
     /// The newest message of `term` that the follower has acknowledged.

@@ -184,6 +184,34 @@ async fn the_leader_records_a_repeated_refusal_once_and_then_the_snapshot_that_a
 }
 
 #[tokio::test]
+async fn a_follower_loses_snapshots_after_two_broken_transfers_of_a_term_and_until_one_arrives() {
+    let follower = TestServer::start(TestPeer::responsive()).await;
+    let (_directory, dir) = snapshot_directory();
+    let snapshot = Snapshot { meta: meta(), snapshot: dir };
+    let leader = peers(FIRST, CLUSTER);
+    let peer = leader.get(SERVER_ID);
+    let transfers = [(2, true, false), (3, true, false), (3, true, true), (3, true, true), (3, false, false)];
+    let breaks = Mutex::new(transfers.into_iter().map(|(_, breaks, _)| breaks));
+    let receiver = Arc::clone(&peer);
+    // The check runs after the transfer has chosen its link.
+    let check = Arc::new(move |_: &std::path::Path| {
+        if breaks.lock().next().unwrap() {
+            receiver.link(LinkKind::Bulk).unwrap().close();
+        }
+        Ok(())
+    });
+    let mut network = PeerNetwork::new(Dialers::new(leader, Connector::default()), check, Arc::new(|_, _| {}));
+    let mut client = network.new_snapshot_client(SERVER_ID, &follower.member()).await;
+    for (term, breaks, loses_snapshots) in transfers {
+        eventually("the link is open", || peer.link(LinkKind::Bulk).is_some()).await;
+        let vote = Vote::new_committed(term, FIRST);
+        assert_eq!(client.full_snapshot(vote, snapshot.clone(), future::pending(), option()).await.is_err(), breaks);
+        assert_eq!(peer.state().loses_snapshots(term), loses_snapshots);
+        assert!(!peer.state().loses_snapshots(term + 1));
+    }
+}
+
+#[tokio::test]
 async fn the_follower_deletes_a_snapshot_whose_transfer_is_cancelled() {
     let follower = TestServer::start(TestPeer::responsive()).await;
     let (_directory, dir) = snapshot_directory();
