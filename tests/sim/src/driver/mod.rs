@@ -227,8 +227,9 @@ async fn arrange_scenarios(
     if cluster.replicas.len() == 5 && situations.one_in(2) {
         faults.arrange(Fault::Cut, rules::replaces_a_half_connected_leader(cluster)).await?;
     }
-    if context.dice("large packets").one_in(4) {
-        faults.arrange(Fault::Cut, rules::replaces_a_leader_that_cannot_commit(cluster, clients)).await?;
+    let packets = context.dice("large packets");
+    if packets.one_in(4) {
+        faults.arrange(Fault::Cut, rules::replaces_a_leader_that_cannot_commit(cluster, clients, &packets)).await?;
     }
     Ok(())
 }

@@ -209,10 +209,22 @@ pub(super) async fn replaces_a_half_connected_leader(cluster: &Cluster<'_>) -> R
     Call::Mend(0).send().await.map(drop)
 }
 
-/// The leader's links to its followers carry pings and heartbeats, but not the entry of a large batch.
-pub(super) async fn replaces_a_leader_that_cannot_commit(cluster: &Cluster<'_>, clients: &Clients<'_>) -> Result<()> {
+/// The leader's links to its followers carry pings and heartbeats, but not the entry of a large batch. One
+/// follower may need a snapshot, which does not get through either.
+pub(super) async fn replaces_a_leader_that_cannot_commit(
+    cluster: &Cluster<'_>,
+    clients: &Clients<'_>,
+    dice: &Dice,
+) -> Result<()> {
     let context = cluster.context;
     let (leader, _) = calms_down(cluster).await?;
+    if dice.one_in(2) {
+        let followers: Vec<Node> = cluster.replicas.iter().copied().filter(|replica| *replica != leader).collect();
+        let lagging = dice.pick(&followers);
+        context.tell(format_args!("{lagging} is killed, and misses some entries"));
+        let _down = cluster.stop(lagging, Signal::Kill).await?;
+        sleep(2 * POLL_PAUSE).await;
+    }
     context.tell(format_args!("{leader} cannot send large packets to its followers"));
     let links = cluster.replicas.iter().map(|replica| (leader.host(), replica.host()));
     Call::Impair(0, links.collect(), Impairment::Mtu(4_000)).send().await?;
