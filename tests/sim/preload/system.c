@@ -55,12 +55,15 @@ DIR *opendir(const char *path) {
 }
 
 /* A sync only takes time. Other threads run meanwhile, and the process can be killed. */
-int fsync(int file) {
+static int wait_for_disk(void) {
     wait_for(NULL, machine.now + machine.sync_time / 2 + next_random() % machine.sync_time);
     return 0;
 }
 
-int fdatasync(int file) { return fsync(file); }
+int fsync(int file) { return wait_for_disk(); }
+
+/* Must not call fsync. That name resolves to the shim, which is already recording this sync. */
+int fdatasync(int file) { return wait_for_disk(); }
 
 /* RocksDB would reserve far more than a run writes. */
 int fallocate(int file, int mode, off_t offset, off_t length) { return 0; }

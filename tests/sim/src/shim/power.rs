@@ -190,7 +190,9 @@ impl Synced {
                 failed.insert(file);
             } else if what != SLOW && !failed.contains(file) {
                 let (length, offset) = what.split_once(' ').with_context(invalid)?;
-                synced.files.insert(file.into(), SyncedFile { length: length.parse()?, offset: offset.parse()? });
+                let length = length.parse().with_context(invalid)?;
+                let offset = offset.parse().with_context(invalid)?;
+                synced.files.insert(file.into(), SyncedFile { length, offset });
             }
         }
         Ok(synced)
