@@ -148,15 +148,16 @@ async def limits(later):
     overloaded = later.create_order(BUY, key="overloaded-1", timeout=1)
     lines = [f"a trade that gets only 503 until its time limit: {await outcome(overloaded)}"]
 
-    async def connections(name):
-        return (await later.get_stock(f"Connections-{name}"))["quantity"]
+    async def count(name):
+        return (await later.get_stock(name))["quantity"]
 
     busy = Client(STAND_IN)
     await asyncio.gather(*[busy.get_stock("Slow-1") for _ in range(200)])
-    lines.append(f"connections for 200 calls at once: {await connections('Slow-1')}")
+    lines.append(f"calls in flight, of 200 at once: {await count('Calls-Slow-1')}")
+    lines.append(f"these calls share at most 128 connections: {json.dumps(await count('Connections-Slow-1') <= 128)}")
 
     silent = [asyncio.create_task(busy.get_stock("Silent-1", timeout=600)) for _ in range(64)]
-    while await connections("Silent-1") < 64:
+    while await count("Calls-Silent-1") < 64:
         await asyncio.sleep(0.05)
     waiting = busy.create_order(BUY, key=new_key(), timeout=1)
     lines.append(f"a trade with a time limit behind 64 calls that get no response: {await outcome(waiting)}")

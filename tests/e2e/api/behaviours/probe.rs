@@ -131,14 +131,14 @@ async fn silence(later: &Bazaar) -> Result<Vec<String>> {
 
 async fn limits(later: &Bazaar) -> Result<Vec<String>> {
     let overloaded = later.retry_for(SECOND).create_order(&"overloaded-1".parse()?, &buy()?).await;
-    let connections = async |name| anyhow::Ok(later.get_stock(format!("Connections-{name}").parse()?).await?.quantity);
+    let count = async |name: &str| anyhow::Ok(later.get_stock(name.parse()?).await?.quantity);
 
     let busy = Bazaar::new(later.url())?;
     let slow = "Slow-1".parse()?;
     let silent = "Silent-1".parse()?;
     try_join_all((0..200).map(|_| busy.get_stock(slow))).await?;
     let behind = async {
-        wait_until("64 calls wait", || async { (connections("Silent-1").await.ok()? >= 64).then_some(()) }).await?;
+        wait_until("64 calls wait", || async { (count("Calls-Silent-1").await.ok()? >= 64).then_some(()) }).await?;
         let waiting = timeout(SECOND, busy.create_order(&new_key(), &buy()?)).await;
         anyhow::Ok((waiting.map_or("unknown outcome".into(), outcome), start_of(&busy, Start::Beginning).await?))
     };
@@ -149,7 +149,9 @@ async fn limits(later: &Bazaar) -> Result<Vec<String>> {
     };
     Ok(vec![
         format!("a trade that gets only 503 until its time limit: {}", outcome(overloaded)),
-        format!("connections for 200 calls at once: {}", connections("Slow-1").await?),
+        format!("calls in flight, of 200 at once: {}", count("Calls-Slow-1").await?),
+        // A connection returns to hyper's pool shortly after its call has ended, so the next call may open a second one.
+        format!("these calls share at most 128 connections: {}", count("Connections-Slow-1").await? <= 128),
         format!("a trade with a time limit behind 64 calls that get no response: {waiting}"),
         format!("a feed behind 64 calls that get no response starts at: order {first}"),
     ])

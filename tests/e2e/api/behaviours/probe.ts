@@ -94,15 +94,16 @@ async function wrongPort() {
 async function limits() {
   const overloaded = later.createOrder(BUY, { key: "overloaded-1", signal: AbortSignal.timeout(1_000) });
   const lines = [`a trade that gets only 503 until its time limit: ${await outcome(overloaded)}`];
-  const connections = async (name: string) => (await later.getStock(`Connections-${name}`)).quantity;
+  const count = async (name: string) => (await later.getStock(name)).quantity;
 
   const busy = client(STAND_IN);
   await Promise.all(Array.from({ length: 200 }, () => busy.getStock("Slow-1")));
-  lines.push(`connections for 200 calls at once: ${await connections("Slow-1")}`);
+  lines.push(`calls in flight, of 200 at once: ${await count("Calls-Slow-1")}`);
+  lines.push(`these calls share at most 128 connections: ${(await count("Connections-Slow-1")) <= 128}`);
 
   const silent = Array.from({ length: 64 }, () => new AbortController());
   for (const { signal } of silent) busy.getStock("Silent-1", { signal }).catch(() => {});
-  while ((await connections("Silent-1")) < 64) await sleep(50);
+  while ((await count("Calls-Silent-1")) < 64) await sleep(50);
   const waiting = busy.createOrder(BUY, { signal: AbortSignal.timeout(1_000) });
   lines.push(`a trade with a time limit behind 64 calls that get no response: ${await outcome(waiting)}`);
   lines.push(`a feed behind 64 calls that get no response starts at: ${await startOf(busy.streamOrders())}`);

@@ -15,10 +15,11 @@ It also misbehaves on request. Replace the star with a unique string for each ex
 - The first change with the key `silent-once-*` gets no response and is not forwarded. Retries are forwarded.
 - A change with the key `overloaded-*` always gets 503.
 - A lookup of the stock `Silent-*` never gets a response.
-- A lookup of `Slow-*` returns the stock S1 late. It waits until 64 connections have asked for this name, but at most
-  for 10 seconds, and then for another half second. This gives a client time to open all its connections.
-- A lookup of `Connections-NAME`, such as `Connections-Slow-1`, returns the stock S1 with another `quantity`. That is
-  the largest number of connections that were open at once and had asked for the stock NAME.
+- A lookup of `Slow-*` returns the stock S1 late. It waits until 64 lookups of this name have arrived, but at most for
+  10 seconds, and then for another half second. This gives a client time to send all that it would send at once.
+- A lookup of `Calls-NAME`, such as `Calls-Slow-1`, returns the stock S1 with another `quantity`. That is the largest
+  number of lookups of the stock NAME that have waited for their responses at once.
+- A lookup of `Connections-NAME` likewise gives the number of connections that have asked for the stock NAME.
 - The list of the orders of the stock `Restored` has those of S1, one on each page. Its pages name another cluster, as
   if the cluster were restored after each.
 """
@@ -38,11 +39,12 @@ FRONTEND = urlsplit(sys.argv[1]).netloc
 RENAMED = {("kind", "price_limit"): "price_moved", ("state", "cancelled"): "archived"}
 OVERLOADED = {"code": 503, "kind": "overloaded", "message": "the leader is overloaded", "outcome": "unknown"}
 
-# The condition guards the three collections below it.
+# The condition guards the four collections below it.
 changed = threading.Condition()
 silenced_keys = set()
 connections = defaultdict(set)
-most_connections = Counter()
+calls = Counter()
+most_calls = Counter()
 
 
 def later_object(fields):
@@ -77,28 +79,31 @@ class Handler(BaseHTTPRequestHandler):
         # Clients hang up when they time out.
         with suppress(OSError, HTTPException):
             super().handle()
-        with changed:
-            for handlers in connections.values():
-                handlers.discard(self)
 
     def do_GET(self):
         if "name=Restored" in self.path:
             path = re.sub(r"limit=\d+", "limit=1", self.path.replace("name=Restored", "name=S1"))
             return self.forward(path, cluster_id="earlier")
         name = urlsplit(self.path).path.removeprefix("/stocks/")
+        if name.startswith("Calls-"):
+            return self.forward("/stocks/S1", quantity=most_calls[name.removeprefix("Calls-")])
         if name.startswith("Connections-"):
-            return self.forward("/stocks/S1", quantity=most_connections[name.removeprefix("Connections-")])
+            return self.forward("/stocks/S1", quantity=len(connections[name.removeprefix("Connections-")]))
         if not name.startswith(("Silent-", "Slow-")):
             return self.forward(self.path)
         with changed:
             connections[name].add(self)
-            most_connections[name] = max(most_connections[name], len(connections[name]))
+            calls[name] += 1
+            most_calls[name] = max(most_calls[name], calls[name])
             changed.notify_all()
         if name.startswith("Silent-"):
             return self.stay_silent()
         with changed:
-            changed.wait_for(lambda: most_connections[name] >= 64, timeout=10)
+            changed.wait_for(lambda: most_calls[name] >= 64, timeout=10)
         time.sleep(0.5)
+        # Count down before the response, which lets the client send its next call.
+        with changed:
+            calls[name] -= 1
         self.forward("/stocks/S1")
 
     def do_POST(self):
