@@ -154,7 +154,7 @@ async def limits(later):
     busy = Client(STAND_IN)
     await asyncio.gather(*[busy.get_stock("Slow-1") for _ in range(200)])
     lines.append(f"calls in flight, of 200 at once: {await count('Calls-Slow-1')}")
-    lines.append(f"these calls share at most 128 connections: {json.dumps(await count('Connections-Slow-1') <= 128)}")
+    lines.append(f"these calls reuse their connections: {json.dumps(await count('Connections-Slow-1') == 64)}")
 
     silent = [asyncio.create_task(busy.get_stock("Silent-1", timeout=600)) for _ in range(64)]
     while await count("Calls-Silent-1") < 64:

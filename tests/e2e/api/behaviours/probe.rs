@@ -151,7 +151,7 @@ async fn limits(later: &Bazaar) -> Result<Vec<String>> {
         format!("a trade that gets only 503 until its time limit: {}", outcome(overloaded)),
         format!("calls in flight, of 200 at once: {}", count("Calls-Slow-1").await?),
         // A connection returns to hyper's pool just after its call ends, so the next call may open another one.
-        format!("these calls share at most 128 connections: {}", count("Connections-Slow-1").await? <= 128),
+        format!("these calls reuse their connections: {}", count("Connections-Slow-1").await? <= 128),
         format!("a trade with a time limit behind 64 calls that get no response: {waiting}"),
         format!("a feed behind 64 calls that get no response starts at: order {first}"),
     ])

@@ -99,7 +99,7 @@ async function limits() {
   const busy = client(STAND_IN);
   await Promise.all(Array.from({ length: 200 }, () => busy.getStock("Slow-1")));
   lines.push(`calls in flight, of 200 at once: ${await count("Calls-Slow-1")}`);
-  lines.push(`these calls share at most 128 connections: ${(await count("Connections-Slow-1")) <= 128}`);
+  lines.push(`these calls reuse their connections: ${(await count("Connections-Slow-1")) === 64}`);
 
   const silent = Array.from({ length: 64 }, () => new AbortController());
   for (const { signal } of silent) busy.getStock("Silent-1", { signal }).catch(() => {});
